@@ -2,8 +2,8 @@
 //!
 //! `cargo bench -p tresor-benches --bench cores` takes a minute. `TRESOR_BENCH_DISK` names a raw disk to back up. Without it, one of 1 GiB is made in `TRESOR_BENCH_DIR`.
 //!
-//! Cores cut, name and compress, and other threads read the disk and write the store. Two steps cannot be shared: one puts chunks in order, and one fills packs.
-//! They run side by side, so the longer one limits the backup. Here the thread that fills packs also runs all other tasks, which the product spreads over threads.
+//! Cores cut, name and compress, and other threads read, encrypt and write. Three steps cannot be shared: one puts chunks in order, one fills packs, and one hashes them.
+//! They run side by side, so the longest one limits the backup. Here the thread that fills packs also runs all other tasks, which the product spreads over threads.
 //! The last lines are an estimate from this counted work. They assume that steps overlap fully, and that disk and store are fast enough.
 
 #![expect(clippy::print_stdout, reason = "the answers are this program's output")]
@@ -73,6 +73,16 @@ impl Took {
     fn within(&self, stage: Stage) -> f64 {
         self.progress.stage_micros[stage as usize] as f64 / 1e6 / self.time
     }
+}
+
+/// Seconds that one thread takes to hash so many bytes of packs. It gets them in pieces that begin anywhere.
+fn hashing(bytes: u64) -> f64 {
+    let (piece, mut hash, begun) = (vec![1; MIB + 12_345], blake3::Hasher::new(), Instant::now());
+    while hash.count() < bytes {
+        hash.update(&piece);
+    }
+    std::hint::black_box(hash.finalize());
+    begun.elapsed().as_secs_f64()
 }
 
 /// Lets this thread run on the first cores of `all`, and on no others. Threads that it starts inherit that.
@@ -147,12 +157,13 @@ fn main() {
     }
     let [_, (_, took)] = runs;
     let (work, ordering, packing) = (took.work, took.ordering, took.packing);
+    let hashing = hashing(took.progress.bytes_stored);
     println!(
-        "\nOrdering takes {ordering:.2} s of this work, and packing at most {packing:.2} s. So a backup has work for:\n"
+        "\nOrdering takes {ordering:.2} s of this work, packing at most {packing:.2} s, and hashing {hashing:.2} s. So a backup has work for:\n"
     );
     println!("| of so many cores | |\n|---|---|");
     for cores in MORE {
-        let time = ordering.max(packing).max(work / cores);
+        let time = ordering.max(packing).max(hashing).max(work / cores);
         println!("| {cores} | {:.1} |", work / time);
     }
 }

@@ -177,7 +177,21 @@ pub fn check_restored(original: &Path, restored: &Path) -> Result<(), BenchError
 
 /// Total length and number of the files below a folder.
 pub fn count_files(folder: &Path) -> Result<(u64, u64), BenchError> {
-    let (mut bytes, mut files) = (0, 0);
+    let files = files_in(folder)?;
+    Ok((files.iter().map(|(_, length)| length).sum(), files.len() as u64))
+}
+
+/// Reads all files below a folder into the page cache.
+pub fn warm_files(folder: &Path) -> Result<(), BenchError> {
+    for (path, _) in files_in(folder)? {
+        std::fs::read(&path).map_err(io("read", &path))?;
+    }
+    Ok(())
+}
+
+/// The files below a folder, with their lengths.
+fn files_in(folder: &Path) -> Result<Vec<(PathBuf, u64)>, BenchError> {
+    let mut files = Vec::new();
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder).map_err(io("list", &folder))? {
@@ -190,12 +204,11 @@ pub fn count_files(folder: &Path) -> Result<(u64, u64), BenchError> {
             if metadata.is_dir() {
                 folders.push(entry.path());
             } else {
-                bytes += metadata.len();
-                files += 1;
+                files.push((entry.path(), metadata.len()));
             }
         }
     }
-    Ok((bytes, files))
+    Ok(files)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes, BytesMut};
 
 /// The size of a page on every important platform. If pages are larger, this is still far enough from the start of one.
 const PAGE: usize = 4096;
@@ -45,11 +45,6 @@ impl Aligned {
     /// Those of the reader.
     pub fn read_to_end(&mut self, mut from: impl Read) -> std::io::Result<usize> {
         from.read_to_end(&mut self.memory)
-    }
-
-    /// Copies it out.
-    pub fn to_vec(&self) -> Vec<u8> {
-        self[..].to_vec()
     }
 }
 
@@ -101,6 +96,23 @@ impl Reused for Vec<u8> {
     }
 }
 
+/// For a buffer that threads share in parts. It starts with a page, as [`Aligned`] does.
+impl Reused for BytesMut {
+    fn with_capacity(capacity: usize) -> Self {
+        let mut buffer = Self::with_capacity(capacity + PAGE);
+        let start = buffer.as_ptr().align_offset(PAGE).min(PAGE);
+        buffer.resize(start, 0);
+        buffer.advance(start);
+        drop(buffer.split_off(capacity));
+        buffer
+    }
+
+    fn reset(&mut self, capacity: usize) -> bool {
+        self.clear();
+        self.capacity() == capacity
+    }
+}
+
 impl Reused for Aligned {
     fn with_capacity(capacity: usize) -> Self {
         let mut memory: Vec<u8> = Vec::with_capacity(capacity + PAGE);
@@ -120,8 +132,8 @@ impl Reused for Aligned {
 pub struct Pool<B> {
     capacity: usize,
     idle_max: usize,
-    /// Keeps idle buffers also while none is shared.
-    rests: bool,
+    /// How many of them stay when the last shared one comes back.
+    resting_max: usize,
     state: Mutex<State<B>>,
 }
 
@@ -135,20 +147,16 @@ struct State<B> {
 impl<B: Reused> Pool<B> {
     /// A pool of buffers with room for `capacity` bytes that keeps `idle_max` of them.
     pub fn new(capacity: usize, idle_max: usize) -> Arc<Self> {
-        Self::with(capacity, idle_max, true)
+        Self::while_shared(capacity, idle_max, idle_max)
     }
 
-    /// As [`Self::new`], but it keeps them only as long as others are shared. Then all are freed.
-    pub fn while_shared(capacity: usize, idle_max: usize) -> Arc<Self> {
-        Self::with(capacity, idle_max, false)
-    }
-
-    fn with(capacity: usize, idle_max: usize, rests: bool) -> Arc<Self> {
+    /// As [`Self::new`], but it keeps them only as long as others are shared. Then it frees all but `resting_max`.
+    pub fn while_shared(capacity: usize, idle_max: usize, resting_max: usize) -> Arc<Self> {
         let (idle, shared) = (Vec::new(), 0);
         Arc::new(Self {
             capacity,
             idle_max,
-            rests,
+            resting_max,
             state: Mutex::new(State { idle, shared }),
         })
     }
@@ -201,8 +209,8 @@ impl<B: Reused> Drop for Shared<B> {
         self.pool.give(std::mem::take(&mut self.buffer));
         let mut state = self.pool.state();
         state.shared -= 1;
-        if state.shared == 0 && !self.pool.rests {
-            let unused = std::mem::take(&mut state.idle);
+        if state.shared == 0 && state.idle.len() > self.pool.resting_max {
+            let unused = state.idle.split_off(self.pool.resting_max);
             // Freeing them takes time.
             drop(state);
             drop(unused);
@@ -242,12 +250,14 @@ mod tests {
 
     #[test]
     fn a_pool_may_free_its_buffers_with_the_last_one_that_is_shared() {
-        let pool = Pool::<Vec<u8>>::while_shared(64, 2);
-        let (one, two) = (pool.share(pool.take()), pool.share(pool.take()));
-        drop(one);
-        assert_eq!(pool.state().idle.len(), 1);
-        drop(two);
-        assert_eq!(pool.state().idle.len(), 0);
+        for resting in [0, 1] {
+            let pool = Pool::<Vec<u8>>::while_shared(64, 3, resting);
+            let [one, two, three] = [(); 3].map(|()| pool.share(pool.take()));
+            drop((one, two));
+            assert_eq!(pool.state().idle.len(), 2);
+            drop(three);
+            assert_eq!(pool.state().idle.len(), resting);
+        }
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod point_disk;
 mod power_cuts;
 mod recovery;
 mod released;
+mod restore_flow;
 mod serve;
 mod side_by_side;
 mod sweeps;

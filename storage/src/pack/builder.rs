@@ -1,21 +1,25 @@
 //! Fills one pack in memory.
 
-use bytes::Bytes;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
 use tresor_vocabulary::ids::VaultId;
 
+use super::batch::{Batch, Sealing};
 use super::footer::{Footer, FooterFrame};
 use super::pieces::PiecesBuilder;
 use super::trailer::{TRAILER, Trailer};
 use crate::bounds::{FRAME_CHUNKS_PLAIN_MAX, PACK_CHUNKS_MAX, PACK_FRAMES_MAX, PACK_TARGET};
-use crate::buffers::Aligned;
 use crate::error::Result;
 use crate::ids::{ChunkId, Location, PackId};
 use crate::keys::Keyring;
-use crate::seal::{Compressed, FRAME_OVERHEAD, FrameKind, ObjectHeader, ObjectKind, ObjectSeal, compress};
+use crate::seal::{Compressed, FRAME_OVERHEAD, FrameKind, Laid, ObjectHeader, ObjectKind, ObjectSeal, compress};
 use crate::vault::names;
 
 /// Room for a pack in memory: it is closed by the first frame that reaches its target, and then gets its footer.
 pub const PACK_ROOM: usize = PACK_TARGET + FRAME_CHUNKS_PLAIN_MAX + (1 << 20);
+/// A batch has at least this many bytes. That is worth a hand-over to another thread, and it still fits into a cache.
+const BATCH_MIN: usize = 1 << 20;
 
 /// Where a frame went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +52,7 @@ pub struct FinishedPack {
     /// Its object's name.
     pub name: String,
     /// The object.
-    pub object: Aligned,
+    pub object: BytesMut,
     /// The trailer, to compare with what the store gives back.
     pub trailer: [u8; TRAILER],
     /// What it holds.
@@ -57,16 +61,18 @@ pub struct FinishedPack {
     pub footer_plain: Bytes,
 }
 
-/// One pack that is being filled. Frames are encrypted as they arrive, so memory contains exactly what will be put.
-#[derive(Debug)]
+/// One pack that is being filled. Frames are encrypted in their places, so a pack needs only one buffer.
 pub struct PackBuilder {
     id: PackId,
     name: String,
-    seal: ObjectSeal,
-    object: Aligned,
+    sealing: Arc<Sealing>,
+    /// How many bytes have gone into batches.
+    offset: usize,
+    /// The rest of the buffer, with the frames of the next batch.
+    rest: BytesMut,
+    laid: Vec<Laid>,
     chunks: usize,
     footer: Footer,
-    hash: blake3::Hasher,
 }
 
 impl PackBuilder {
@@ -75,35 +81,37 @@ impl PackBuilder {
     /// # Errors
     /// When the key ring lacks its newest generation.
     pub fn new(keyring: &Keyring, vault: VaultId, id: PackId) -> Result<Self> {
-        Self::in_buffer(keyring, vault, id, Aligned::default())
+        Self::in_buffer(keyring, vault, id, BytesMut::new())
     }
 
     /// As [`new`](Self::new), into an empty buffer; one with [`PACK_ROOM`] never grows in practice.
-    pub fn in_buffer(keyring: &Keyring, vault: VaultId, id: PackId, mut object: Aligned) -> Result<Self> {
+    pub fn in_buffer(keyring: &Keyring, vault: VaultId, id: PackId, mut object: BytesMut) -> Result<Self> {
         assert!(object.is_empty(), "the object begins where the buffer does");
         let generation = keyring.newest();
         let meta = &keyring.generation(generation)?.meta;
         let header = ObjectHeader::new(ObjectKind::Pack, vault, id.writer, id.seq, generation, meta);
         let name = names::pack(id);
         let seal = ObjectSeal::new(keyring, &header, &name)?;
-        let encoded = header.encode();
-        object.extend_from_slice(&encoded);
-        let mut hash = blake3::Hasher::new();
-        hash.update(&encoded);
+        object.extend_from_slice(&header.encode());
         Ok(Self {
             id,
             name,
-            seal,
-            object,
+            sealing: Sealing::new(seal),
+            offset: 0,
+            rest: object,
+            laid: Vec::new(),
             chunks: 0,
             footer: Footer::default(),
-            hash,
         })
+    }
+
+    fn length(&self) -> usize {
+        self.offset + self.rest.len()
     }
 
     /// Whether a frame of that many pieces must go to the next pack.
     pub fn is_full_for(&self, pieces: usize) -> bool {
-        self.object.len() >= PACK_TARGET
+        self.length() >= PACK_TARGET
             || self.chunks + pieces > PACK_CHUNKS_MAX
             || self.footer.frames.len() >= PACK_FRAMES_MAX
     }
@@ -113,7 +121,7 @@ impl PackBuilder {
         self.footer.frames.is_empty()
     }
 
-    /// Seals a frame into the pack.
+    /// Gives a frame its place in the pack. A [`Batch`] encrypts it, or [`finish`](Self::finish) does.
     ///
     /// # Errors
     /// When the key ring may not seal this kind.
@@ -133,7 +141,7 @@ impl PackBuilder {
             coded.bytes.len() + FRAME_OVERHEAD <= FRAME_CHUNKS_PLAIN_MAX + FRAME_OVERHEAD,
             "frames are bounded"
         );
-        let (offset, length) = self.seal(kind, coded)?;
+        let (offset, length) = self.lay(kind, coded)?;
         let placed = Placed {
             pack: self.id,
             offset,
@@ -151,32 +159,54 @@ impl PackBuilder {
     }
 
     /// Appends a frame; where it went, and its length.
-    fn seal(&mut self, kind: FrameKind, coded: &Compressed) -> Result<(u32, u32)> {
-        let offset = self.object.len();
+    fn lay(&mut self, kind: FrameKind, coded: &Compressed) -> Result<(u32, u32)> {
+        let offset = self.length();
         let number = self.footer.frames.len() as u32;
-        self.seal.seal_onto(kind, number, coded, &mut self.object)?;
-        self.hash.update(&self.object[offset..]);
-        Ok((offset as u32, (self.object.len() - offset) as u32))
+        let laid = self.sealing.keys.lay(kind, number, coded, &mut self.rest)?;
+        self.laid.push(laid);
+        Ok((offset as u32, (self.length() - offset) as u32))
     }
 
-    /// Adds footer and trailer.
+    /// Takes the frames that wait for their encryption, if they are enough for another thread.
+    pub fn take_batch(&mut self) -> Option<Batch> {
+        (self.rest.len() >= BATCH_MIN).then(|| self.batch())
+    }
+
+    fn batch(&mut self) -> Batch {
+        let offset = self.offset;
+        self.offset = self.length();
+        Batch {
+            offset,
+            bytes: self.rest.split(),
+            frames: std::mem::take(&mut self.laid),
+            pack: Arc::clone(&self.sealing),
+        }
+    }
+
+    /// Encrypts the frames that no batch has taken, and adds footer and trailer.
     ///
     /// # Errors
     /// When the key ring may not seal footers.
+    ///
+    /// # Panics
+    /// When a batch of the pack is not sealed.
     pub fn finish(mut self) -> Result<FinishedPack> {
         let footer_plain = Bytes::from(self.footer.encode());
-        let (footer_offset, footer_length) = self.seal(FrameKind::Footer, &compress(&footer_plain, 3))?;
+        let (footer_offset, footer_length) = self.lay(FrameKind::Footer, &compress(&footer_plain, 3))?;
+        self.batch().seal();
+        let (mut object, hash) = self.sealing.take(self.offset);
         let trailer = Trailer {
             footer_offset: u64::from(footer_offset),
             footer_length,
-            hash: *self.hash.finalize().as_bytes(),
+            hash: *hash.as_bytes(),
         }
         .encode();
-        self.object.extend_from_slice(&trailer);
+        self.rest.extend_from_slice(&trailer);
+        object.unsplit(self.rest);
         Ok(FinishedPack {
             id: self.id,
             name: self.name,
-            object: self.object,
+            object,
             trailer,
             footer: self.footer,
             footer_plain,

@@ -4,14 +4,16 @@
 //! object header 96 B · frame… · footer (a frame) · trailer 64 B
 //! ```
 //! Frames contain chunks or recipe nodes. The footer lists all of them, and the trailer finds the footer and checks everything. Without
-//! footer and index, a reader can scan the frames. Read `pieces` (what is in a frame), `footer`, `trailer`, `builder`, `read`.
+//! footer and index, a reader can scan the frames. Read `pieces` (what is in a frame), `footer`, `trailer`, `builder`, `batch`, `read`.
 
+mod batch;
 mod builder;
 mod footer;
 mod pieces;
 mod read;
 mod trailer;
 
+pub use batch::Batch;
 pub use builder::{FinishedPack, PACK_ROOM, PackBuilder, Placed};
 pub use footer::{Footer, FooterFrame};
 pub use pieces::{Pieces, PiecesBuilder};

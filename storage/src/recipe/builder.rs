@@ -466,6 +466,39 @@ mod tests {
         }
     }
 
+    /// Counts its reads: those under way, the most at once, and all.
+    struct Slow(Memory, Mutex<[usize; 3]>);
+
+    #[async_trait]
+    impl NodeSource for Slow {
+        async fn node(&self, id: ChunkId, hint: Location) -> Result<Bytes> {
+            {
+                let [now, most, all] = &mut *self.1.lock().unwrap();
+                (*now, *most, *all) = (*now + 1, (*most).max(*now + 1), *all + 1);
+            }
+            tokio::task::yield_now().await;
+            self.1.lock().unwrap()[0] -= 1;
+            self.0.node(id, hint).await
+        }
+    }
+
+    #[test]
+    fn the_nodes_of_a_sparse_disk_are_read_side_by_side_and_each_once() {
+        run(async {
+            // Of 60 nodes, each but the seventh has one leaf.
+            let is_there = |segment: &u64| segment % 256 == 9 && segment / 256 != 6;
+            let values: Vec<u8> = (0..60 * 256).map(|segment| u8::from(is_there(&segment))).collect();
+            let mut store = Memory::default();
+            let root = build(&values, &mut store, None).await;
+            let source = Arc::new(Slow(store, Mutex::default()));
+            let tree = Tree::new(root, keys(), Arc::clone(&source) as _);
+            let present = tree.present(0..root.segments()).await.unwrap();
+            let segments: Vec<u64> = present.into_iter().map(|(segment, _)| segment).collect();
+            assert_eq!(segments, (0..root.segments()).filter(is_there).collect::<Vec<_>>());
+            assert_eq!(*source.1.lock().unwrap(), [0, 16, 1 + 59]);
+        });
+    }
+
     #[test]
     fn a_disk_of_which_others_stored_a_range_is_named_as_one_that_was_stored_alone() {
         run(async {

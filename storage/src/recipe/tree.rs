@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::try_join_all;
 
 use super::leaf::{Entry, Leaf};
 use super::node::{Child, Node};
@@ -17,6 +18,8 @@ use crate::ids::{ChunkId, Location};
 
 /// Nodes kept by a tree: a walk in disk order needs one a level, parallel walks a few more.
 const NODES_KEPT: usize = 32;
+/// Nodes above leaves that are read at once. Each lies in a frame of its own, so a far store would be waited for once for each GiB of a disk.
+const NODES_AT_ONCE: u64 = NODES_KEPT as u64 / 2;
 
 /// Gives the bytes of recipe nodes.
 #[async_trait]
@@ -100,8 +103,10 @@ impl Tree {
         let node = Arc::new(Node::decode(&bytes, &self.keys, child.id, level, children).doing(doing)?);
         let mut kept = self.kept.lock().expect("no panic while held");
         if kept.len() >= NODES_KEPT {
-            // Low nodes are used in the order of the disk, so drop the lowest index first.
-            if let Some(oldest) = kept.keys().min_by_key(|(level, index)| (*level, *index)).copied() {
+            // Nodes are used in the order of the disk, so drop the one that ends first.
+            let end =
+                |(level, index): &(u8, u64)| ((index + 1) * (NODE_CHILDREN as u64).pow(u32::from(*level)), *level);
+            if let Some(oldest) = kept.keys().copied().min_by_key(end) {
                 kept.remove(&oldest);
             }
         }
@@ -144,7 +149,13 @@ impl Tree {
         let mut found = Vec::new();
         let mut segment = segments.start;
         let end = segments.end.min(self.root.segments());
+        let mut nodes = 0..0;
         while segment < end {
+            let node = segment / NODE_CHILDREN as u64;
+            if !nodes.contains(&node) {
+                nodes = node..end.div_ceil(NODE_CHILDREN as u64).min(node + NODES_AT_ONCE);
+                self.read_at_once(nodes.clone()).await?;
+            }
             if let Some(child) = self.child(0, segment).await? {
                 found.push((segment, child));
                 segment += 1;
@@ -162,6 +173,18 @@ impl Tree {
             segment += skip;
         }
         Ok(found)
+    }
+
+    /// Reads these nodes of level 1, and keeps them.
+    async fn read_at_once(&self, nodes: Range<u64>) -> Result<()> {
+        let mut reads = Vec::new();
+        for index in nodes {
+            // This reads the nodes above them, each once.
+            if self.child(1, index).await?.is_some() {
+                reads.push(self.node(1, index));
+            }
+        }
+        try_join_all(reads).await.map(drop)
     }
 }
 

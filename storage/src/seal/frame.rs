@@ -12,12 +12,12 @@
 use std::cell::RefCell;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use bytes::BytesMut;
 
 use super::compress::{Codec, Compressed, decompress};
 use super::header::{ObjectHeader, ObjectKind};
 use super::object::frame_kind;
 use crate::bounds::{FOOTER_PLAIN_MAX, FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_MAX};
-use crate::buffers::Aligned;
 use crate::error::{FormatError, Result};
 use crate::keys::{Key, KeyError, Keyring};
 
@@ -193,6 +193,13 @@ impl FrameHeader {
     }
 }
 
+/// A frame that has its place in a buffer, and is not encrypted yet.
+#[must_use]
+pub(crate) struct Laid {
+    header: FrameHeader,
+    start: usize,
+}
+
 /// The keys of one object.
 pub struct ObjectSeal {
     keys: [Option<LessSafeKey>; KINDS],
@@ -263,19 +270,26 @@ impl ObjectSeal {
     /// # Panics
     /// When the plaintext is over the bound of its kind.
     pub fn seal(&self, kind: FrameKind, number: u32, coded: &Compressed) -> Result<Vec<u8>> {
-        let mut frame = Aligned::default();
+        let mut frame = BytesMut::new();
         self.seal_onto(kind, number, coded, &mut frame)?;
         Ok(frame.to_vec())
     }
 
     /// As [`seal`](Self::seal), but appends to `object`. After an error, `object` is unchanged.
-    pub fn seal_onto(&self, kind: FrameKind, number: u32, coded: &Compressed, object: &mut Aligned) -> Result<()> {
+    pub fn seal_onto(&self, kind: FrameKind, number: u32, coded: &Compressed, object: &mut BytesMut) -> Result<()> {
+        let laid = self.lay(kind, number, coded, object)?;
+        self.encrypt(laid, object);
+        Ok(())
+    }
+
+    /// The first half of [`seal_onto`](Self::seal_onto): appends the coded bytes, with room for header and tag.
+    pub(crate) fn lay(&self, kind: FrameKind, number: u32, coded: &Compressed, buffer: &mut BytesMut) -> Result<Laid> {
         assert!(
             coded.plain_length as usize <= kind.plain_max(),
             "frames are bounded before they are sealed"
         );
-        let key = self.key(kind)?;
-        let mut header = FrameHeader {
+        self.key(kind)?;
+        let header = FrameHeader {
             number,
             kind,
             codec: coded.codec,
@@ -283,23 +297,28 @@ impl ObjectSeal {
             sealed_length: (coded.bytes.len() + TAG) as u32,
             crc: 0,
         };
-        let start = object.len();
-        object.extend_from_slice(&[0; FRAME_HEADER]);
-        object.extend_from_slice(&coded.bytes);
+        let start = buffer.len();
+        buffer.extend_from_slice(&[0; FRAME_HEADER]);
+        buffer.extend_from_slice(&coded.bytes);
+        buffer.extend_from_slice(&[0; TAG]);
+        Ok(Laid { header, start })
+    }
+
+    /// The second half: encrypts the frame in the buffer that it was laid into.
+    #[expect(clippy::needless_pass_by_value, reason = "encrypting twice would decrypt")]
+    pub(crate) fn encrypt(&self, laid: Laid, buffer: &mut [u8]) {
+        let Laid { header, start } = laid;
+        let key = self.key(header.kind).expect("it was there when the frame was laid");
+        let (head, sealed) = buffer[start..start + header.length()].split_at_mut(FRAME_HEADER);
+        let (coded, room) = sealed.split_at_mut(sealed.len() - TAG);
         let tag = key
-            .seal_in_place_separate_tag(
-                Self::nonce(&header),
-                self.aad(&header),
-                &mut object[start + FRAME_HEADER..],
-            )
+            .seal_in_place_separate_tag(Self::nonce(&header), self.aad(&header), coded)
             .expect("frames are shorter than what AES-GCM takes");
-        object.extend_from_slice(tag.as_ref());
-        let frame = &mut object[start..];
+        room.copy_from_slice(tag.as_ref());
         let clear = header.before_crc();
-        header.crc = crc32c::crc32c_append(crc32c::crc32c(&clear), &frame[FRAME_HEADER..]);
-        frame[..BEFORE_CRC].copy_from_slice(&clear);
-        frame[BEFORE_CRC..FRAME_HEADER].copy_from_slice(&header.crc.to_le_bytes());
-        Ok(())
+        let crc = crc32c::crc32c_append(crc32c::crc32c(&clear), sealed);
+        head[..BEFORE_CRC].copy_from_slice(&clear);
+        head[BEFORE_CRC..].copy_from_slice(&crc.to_le_bytes());
     }
 
     /// Opens a frame: checksum, tag, then decompression to exactly the length that the tag covers.

@@ -1,12 +1,11 @@
 //! One-part objects: a header and one frame. Everything that is encrypted has this form, except packs.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tresor_vocabulary::ids::VaultId;
 
 use super::compress::compress;
 use super::frame::{FRAME_HEADER, FRAME_OVERHEAD, FrameHeader, FrameKind, ObjectSeal};
 use super::header::{OBJECT_HEADER, ObjectHeader, ObjectKind};
-use crate::buffers::Aligned;
 use crate::error::{FormatError, Result};
 use crate::ids::Writer;
 use crate::keys::Keyring;
@@ -51,7 +50,7 @@ pub fn seal_object(
     );
     let seal = ObjectSeal::new(keyring, &header, name)?;
     let coded = compress(plain, 3);
-    let mut object = Aligned::small(OBJECT_HEADER + FRAME_OVERHEAD + coded.bytes.len());
+    let mut object = BytesMut::with_capacity(OBJECT_HEADER + FRAME_OVERHEAD + coded.bytes.len());
     object.extend_from_slice(&header.encode());
     seal.seal_onto(frame_kind(kind), 0, &coded, &mut object)?;
     Ok(object.into())

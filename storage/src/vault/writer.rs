@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::context::Vault;
 use super::names;
 use super::uploads::Uploads;
 use crate::backend::BackendError;
 use crate::bounds::PACKS_IN_FLIGHT;
-use crate::buffers::{Aligned, Pool};
+use crate::buffers::Pool;
 use crate::error::{Doing, Error, FormatError, Result};
 use crate::ids::{ChunkId, Location, PackId, Writer};
 use crate::index::segment::IndexSegmentBuilder;
@@ -25,6 +25,7 @@ use crate::index::{ChunkIndex, IndexSession};
 use crate::pack::{FinishedPack, PACK_ROOM, PackBuilder, PiecesBuilder, Placed, TRAILER};
 use crate::recipe::NodeSink;
 use crate::seal::{Compressed, FrameKind, ObjectKind, compress, seal_object};
+use crate::tasks::finished;
 use crate::vault::VaultError;
 
 /// What a session wrote.
@@ -71,10 +72,12 @@ pub struct PackWriter {
     next_pack: u32,
     next_index_segment: u32,
     open: Option<PackBuilder>,
+    /// Threads that encrypt batches of the open pack.
+    sealing: JoinSet<()>,
     /// How many packs are put at once.
     puts_max: usize,
     /// Packs being filled or put.
-    buffers: Arc<Pool<Aligned>>,
+    buffers: Arc<Pool<BytesMut>>,
     uploads: Arc<Uploads>,
     putting: FuturesUnordered<JoinHandle<Result<StoredPack>>>,
     index_segment: IndexSegmentBuilder,
@@ -94,6 +97,7 @@ impl PackWriter {
             next_pack: 0,
             next_index_segment: 0,
             open: None,
+            sealing: JoinSet::new(),
             puts_max: PACKS_IN_FLIGHT,
             buffers: Pool::new(PACK_ROOM, PACKS_IN_FLIGHT + 1),
             uploads: Arc::default(),
@@ -135,7 +139,7 @@ impl PackWriter {
         }
     }
 
-    /// Seals a frame into the open pack, which is put in the background when it is full. Waits while too many packs are being put.
+    /// Places a frame in the open pack, which is put in the background when it is full. Waits while too many packs are being put.
     ///
     /// # Errors
     /// Those of packs put meanwhile.
@@ -155,7 +159,12 @@ impl PackWriter {
             self.open = Some(PackBuilder::in_buffer(&self.vault.keyring, self.vault.id, id, buffer)?);
             self.next_pack += 1;
         }
-        self.open.as_mut().expect("just opened").place(kind, table, ids, coded)
+        let pack = self.open.as_mut().expect("just opened");
+        let placed = pack.place(kind, table, ids, coded)?;
+        if let Some(batch) = pack.take_batch() {
+            self.sealing.spawn_blocking(|| batch.seal());
+        }
+        Ok(placed)
     }
 
     /// Puts the pack that is being filled, in the background, however little is in it: others wait for what it holds.
@@ -167,11 +176,17 @@ impl PackWriter {
     }
 
     async fn close_pack(&mut self) -> Result<()> {
-        let Some(builder) = self.open.take() else { return Ok(()) };
+        if self.open.is_none() {
+            return Ok(());
+        }
         while self.backlog().is_behind {
             self.settle_one().await?;
         }
-        let pack = builder.finish()?;
+        while let Some(ended) = self.sealing.join_next().await {
+            finished(ended).ok_or(VaultError::Stopped)?;
+        }
+        // Only now: if a caller gives up during these waits, the pack must stay, because leaves name its frames.
+        let pack = self.open.take().expect("it was there before the waits").finish()?;
         let (vault, index, session) = (Arc::clone(&self.vault), Arc::clone(&self.index), self.session);
         let buffers = Arc::clone(&self.buffers);
         self.putting.push(
@@ -278,7 +293,7 @@ async fn put_pack(
     index: &dyn ChunkIndex,
     session: IndexSession,
     pack: FinishedPack,
-    buffers: &Arc<Pool<Aligned>>,
+    buffers: &Arc<Pool<BytesMut>>,
 ) -> Result<StoredPack> {
     let doing = || format!("put pack {}", pack.id);
     let (length, begun) = (pack.object.len() as u64, Instant::now());

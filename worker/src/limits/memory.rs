@@ -4,7 +4,7 @@ use tresor_storage::bounds::{
     DISKS_AT_ONCE, FRAME_CHUNKS_PLAIN_MAX, INDEX_SEGMENT_MAX, PACK_MAX, PACKS_IN_FLIGHT, READ_FLIGHT_BYTES, SEGMENT,
 };
 
-use crate::restore::DISK_MEMORY;
+use crate::restore::MEMORY_MAX as RESTORE_MEMORY;
 
 /// Cores up to which one sum is enough for every job: a restore has other things in work than a backup, and takes no less on fewer.
 const CORES: u64 = 64;
@@ -16,7 +16,7 @@ const REST: u64 = 64 << 20;
 /// The most that one job holds, bytes, where it works on 64 cores or fewer.
 pub const JOB_MEMORY: u64 = job_memory(CORES);
 /// A restore holds less than a backup may, also with as many disks in work as there can be.
-const _: () = assert!(DISKS_AT_ONCE as u64 * DISK_MEMORY + REST <= JOB_MEMORY);
+const _: () = assert!(RESTORE_MEMORY + REST <= JOB_MEMORY);
 
 /// The most that one job holds, bytes, where it works on so many cores; the chunk index and the process itself come on top, once.
 pub const fn job_memory(cores: u64) -> u64 {

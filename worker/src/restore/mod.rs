@@ -11,11 +11,13 @@ mod disks;
 mod edges;
 mod guarded;
 mod in_place;
+mod lost;
 mod outlook;
 mod pipeline;
 mod place;
 mod plan;
 mod room;
+mod share;
 mod targets;
 
 use std::sync::Arc;
@@ -28,12 +30,12 @@ use crate::sink::DiskSink;
 
 pub use disks::{DisksRequest, run_disks};
 pub use outlook::outlook;
-pub(crate) use pipeline::DISK_MEMORY;
 pub use pipeline::{preview, run};
 pub use place::{
     Existing, Placed, choose_disks, make_folder, merge_gap, place_disks, refuse_wrong_names, refuse_wrong_targets,
 };
 pub(crate) use room::{free, lacking};
+pub(crate) use share::MEMORY_MAX;
 pub use targets::{Target, There, plan_targets};
 
 /// A disk to restore.

@@ -5,16 +5,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::{Semaphore, mpsc};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
-use tresor_storage::bounds::{
-    DISKS_AT_ONCE, FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, GRAIN, READ_REQUEST_MAX, RECIPE_NODE_MAX, SEGMENT,
-};
+use tresor_storage::bounds::{FRAME_PLAIN_TARGET, GRAIN, NODE_CHILDREN, SEGMENT};
 use tresor_storage::buffers::Pool;
 use tresor_storage::chunk::is_zero;
 use tresor_storage::ids::{Location, PackId};
-use tresor_storage::pack::Pieces;
+use tresor_storage::pack::{PackKeys, Pieces};
 use tresor_storage::recipe::{Child, Entry, NodeSource, Tree};
 use tresor_storage::seal::FrameKind;
 use tresor_storage::tasks::finished;
@@ -24,7 +23,9 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::failure::Kind;
 
 use super::compare::Differences;
+use super::lost;
 use super::plan::{FrameRead, PackRead, Want, first_frames, plan_reads};
+use super::share::{FRAMES_AT_ONCE, LEAVES_IN_FLIGHT, READS_IN_FLIGHT, Share, WINDOW_WANTS};
 use super::{Damage, RestoreOutcome, RestorePreview, RestoreRequest};
 use crate::cores::Cores;
 use crate::error::WorkerError;
@@ -32,30 +33,10 @@ use crate::extent::Extent;
 use crate::progress::Stage;
 use crate::sink::SinkError;
 
-/// Chunks planned at once: about 6 MB, three times over, and enough of a disk that a pack is seldom fetched twice.
-const WINDOW_WANTS: usize = 1 << 16;
-/// Leaves read at once.
-const LEAVES_IN_FLIGHT: usize = 16;
-/// Requests being fetched or written at once.
-const READS_IN_FLIGHT: usize = 8;
-/// As many at least for a disk that shares them with others. So one is being written while the next one is fetched, and one waits.
-const READS_MIN: usize = 3;
-/// Bytes fetched and not yet written.
-const FLIGHT_BYTES: u64 = 32 << 20;
-/// Frames opened and written as one: each handing over between threads costs as much as hashing a chunk.
-const FRAMES_AT_ONCE: usize = 3;
+/// Segments whose nodes are read at once: 16 GiB.
+const SEGMENTS_AT_ONCE: u64 = 4096;
 /// Room for a frame's table of lengths.
 const FRAME_TABLE: usize = 4096;
-/// Ranges of damage kept; beyond, they are only counted into the last.
-const DAMAGE_MAX: usize = 10_000;
-const _: () = assert!(FLIGHT_BYTES >= 2 * READ_REQUEST_MAX);
-
-/// The most memory for the restore of a disk that has no other beside it: fetched data, opened frames, three windows of wanted chunks, and leaves
-/// with the segments to compare.
-pub(crate) const DISK_MEMORY: u64 = FLIGHT_BYTES
-    + (READS_IN_FLIGHT * FRAMES_AT_ONCE * FRAME_CHUNKS_PLAIN_MAX) as u64
-    + (3 * WINDOW_WANTS * size_of::<Want>()) as u64
-    + LEAVES_IN_FLIGHT as u64 * (SEGMENT + RECIPE_NODE_MAX as u64);
 
 /// Restores a disk.
 ///
@@ -76,25 +57,28 @@ pub async fn run(reader: &Arc<VaultReader>, request: RestoreRequest) -> Result<R
     }
 }
 
-/// What one of several disks may have in work.
-#[derive(Clone, Copy)]
-struct Share {
-    reads: usize,
-    flight_bytes: u64,
-    wants: usize,
-    leaves: usize,
+/// A part of a pack in memory.
+struct Part {
+    keys: Arc<PackKeys>,
+    /// Where it begins in its pack.
+    start: u64,
+    bytes: Bytes,
+    /// Its share of the bytes that may be fetched and not yet opened.
+    _room: OwnedSemaphorePermit,
 }
 
-impl Share {
-    fn of(disks: usize) -> Self {
-        let disks = disks.clamp(1, DISKS_AT_ONCE);
-        Self {
-            reads: (READS_IN_FLIGHT / disks).max(READS_MIN),
-            flight_bytes: (FLIGHT_BYTES / disks as u64).max(2 * READ_REQUEST_MAX),
-            wants: WINDOW_WANTS / disks,
-            leaves: LEAVES_IN_FLIGHT / disks,
-        }
-    }
+/// Frames that are opened and written together.
+struct Group {
+    part: Arc<Part>,
+    frames: Vec<FrameRead>,
+}
+
+/// The result of a request.
+enum Fetched {
+    /// These are left to write.
+    Groups(Vec<Group>),
+    /// The pack of these frames is not there.
+    Missed(Vec<FrameRead>),
 }
 
 struct Job {
@@ -105,9 +89,9 @@ struct Job {
     outcome: Mutex<RestoreOutcome>,
     cores: Arc<Cores>,
     share: Share,
-    /// Opened frames: so many for each request in flight, as each opens the next when the last are written.
+    /// Opened frames: so many for each group in work.
     plain_buffers: Arc<Pool<Vec<u8>>>,
-    flight: Semaphore,
+    flight: Arc<Semaphore>,
 }
 
 /// Writes all of a disk that can be had, and does not finish it. Its size is in the progress' total already. With `known` differences of a target, nothing else is looked at.
@@ -124,7 +108,7 @@ pub(super) async fn write(
         bytes_equal: known.as_ref().map_or(0, |known| known.bytes_equal),
         ..RestoreOutcome::default()
     };
-    let share = Share::of(request.side_by_side);
+    let share = Share::of(request.side_by_side, cores.count());
     let job = Arc::new(Job {
         share,
         reader: Arc::clone(reader),
@@ -132,31 +116,31 @@ pub(super) async fn write(
         known,
         outcome: Mutex::new(outcome),
         cores,
-        plain_buffers: Pool::new(FRAME_PLAIN_TARGET + FRAME_TABLE, share.reads * FRAMES_AT_ONCE),
-        flight: Semaphore::new((share.flight_bytes >> 10) as usize),
+        plain_buffers: Pool::new(FRAME_PLAIN_TARGET + FRAME_TABLE, share.groups * FRAMES_AT_ONCE),
+        flight: Arc::new(Semaphore::new((share.flight_bytes >> 10) as usize)),
     });
     let (planned_in, mut planned) = mpsc::channel::<Vec<PackRead>>(1);
     let planner = {
         let job = Arc::clone(&job);
-        tokio_util::task::AbortOnDropHandle::new(tokio::spawn(
-            async move { job.plan(planned_in).await }.in_current_span(),
-        ))
+        spawn(async move { job.plan(planned_in).await })
     };
     // This is one stream over all windows. So the next window's first requests begin while the last data of this one are being written.
     let reads = stream::poll_fn(move |context| planned.poll_recv(context)).flat_map(stream::iter);
-    reads
-        .map(|read| {
-            let job = Arc::clone(&job);
-            let task = tokio::spawn(async move { job.fetch_and_write(read).await }.in_current_span());
-            let task = tokio_util::task::AbortOnDropHandle::new(task);
-            async move { joined(task.await) }
-        })
+    let fetched = reads.map(|read| {
+        let job = Arc::clone(&job);
+        spawn(async move { job.fetch_or_find(read).await })
+    });
+    // All cores open the part that came first. So its memory is soon free for the next request, and the line stays busy.
+    let groups = fetched
         .buffer_unordered(share.reads)
-        .try_collect::<()>()
-        .await?;
-    joined(planner.await)?;
-    let mut outcome = std::mem::take(&mut *job.outcome.lock().expect("no panic while held"));
-    outcome.damage.sort_by_key(|d| d.offset);
+        .map_ok(|groups| stream::iter(groups).map(Ok::<_, WorkerError>));
+    let written = groups.try_flatten().try_for_each_concurrent(share.groups, |group| {
+        let job = Arc::clone(&job);
+        spawn(async move { job.open_and_write(group).await })
+    });
+    written.await?;
+    planner.await?;
+    let outcome = std::mem::take(&mut *job.outcome.lock().expect("no panic while held"));
     Ok(outcome)
 }
 
@@ -188,8 +172,12 @@ impl RestoreRequest {
     }
 }
 
-fn joined<T>(result: Result<Result<T, WorkerError>, tokio::task::JoinError>) -> Result<T, WorkerError> {
-    finished(result).unwrap_or(Err(WorkerError::Interrupted))
+/// Begins work in a task, which ends if the returned future is dropped.
+fn spawn<T: Send + 'static>(
+    work: impl Future<Output = Result<T, WorkerError>> + Send + 'static,
+) -> impl Future<Output = Result<T, WorkerError>> + Send {
+    let task = AbortOnDropHandle::new(tokio::spawn(work.in_current_span()));
+    task.map(|ended| finished(ended).unwrap_or(Err(WorkerError::Interrupted)))
 }
 
 /// What a restore of a whole disk to a new target would fetch.
@@ -305,25 +293,6 @@ impl Job {
         with(&mut self.outcome.lock().expect("no panic while held"));
     }
 
-    fn add_damage(&self, offset: u64, length: u64, why: &str) {
-        self.count(|outcome| {
-            let is_full = outcome.damage.len() >= DAMAGE_MAX;
-            match outcome.damage.last_mut() {
-                Some(last) if last.offset + last.length == offset && last.why == why => last.length += length,
-                Some(last) if is_full => {
-                    let end = (last.offset + last.length).max(offset + length);
-                    last.offset = last.offset.min(offset);
-                    last.length = end - last.offset;
-                }
-                _ => outcome.damage.push(Damage {
-                    offset,
-                    length,
-                    why: why.to_owned(),
-                }),
-            }
-        });
-    }
-
     /// Walks the recipe and sends windows of reads.
     async fn plan(&self, planned: mpsc::Sender<Vec<PackRead>>) -> Result<(), WorkerError> {
         let root = self.request.root;
@@ -332,9 +301,14 @@ impl Job {
         // What was moved is fetched where it is now. Asking for the packs that went would cost a request for each frame.
         self.reader.moves().list().await;
         let mut wants: Vec<Want> = Vec::new();
+        // A look at every segment reads one node after the other. Short steps let the writing begin soon then.
+        let step = match self.looks_at_every_segment() {
+            true => NODE_CHILDREN as u64,
+            false => SEGMENTS_AT_ONCE,
+        };
         let mut segment = 0;
         while segment < root.segments() {
-            let end = (segment + 256).min(root.segments());
+            let end = (segment + step).min(root.segments());
             let present = self.present(&tree, segment..end).await?;
             let mut rest = present.as_slice();
             while !rest.is_empty() {
@@ -375,11 +349,15 @@ impl Job {
         Ok(planned.send(reads).await.is_ok())
     }
 
-    /// The segments to look at, with their leaves; damage above them is noted for all that is below. Holes of a target that may hold something are
-    /// looked at too.
+    /// Whether the target may hold something where the disk has holes.
+    fn looks_at_every_segment(&self) -> bool {
+        self.request.in_place || !self.request.sink.is_zeroed()
+    }
+
+    /// The segments to look at, with their leaves; damage above them is noted for all that is below.
     async fn present(&self, tree: &Tree, segments: Range<u64>) -> Result<Vec<(u64, Option<Child>)>, WorkerError> {
         let size = self.request.root.size;
-        let every = self.request.in_place || !self.request.sink.is_zeroed();
+        let every = self.looks_at_every_segment();
         if !every && let Ok(present) = tree.present(segments.clone()).await {
             let skipped: u64 = segments
                 .clone()
@@ -397,10 +375,11 @@ impl Job {
             if self.known.as_ref().is_some_and(|known| !known.has(segment)) {
                 continue;
             }
+            let length = (size - segment * SEGMENT).min(SEGMENT);
             match tree.child(0, segment).await {
-                Ok(None) if !every => {}
+                Ok(None) if !every => self.request.progress.add_done(length),
                 Ok(child) => found.push((segment, child)),
-                Err(error) => self.note(error, segment * SEGMENT, (size - segment * SEGMENT).min(SEGMENT))?,
+                Err(error) => self.note(error, segment * SEGMENT, length)?,
             }
         }
         Ok(found)
@@ -409,7 +388,8 @@ impl Job {
     /// Damage is noted; anything else is an error.
     fn note(&self, error: Error, offset: u64, length: u64) -> Result<(), WorkerError> {
         if matches!(error.kind(), Kind::Missing | Kind::Corrupt) {
-            self.add_damage(offset, length, &chain(&error));
+            let why = chain(&error);
+            self.count(|outcome| lost::add(&mut outcome.damage, Damage { offset, length, why }));
             return Ok(());
         }
         Err(error.into())
@@ -480,12 +460,13 @@ impl Job {
         Ok(())
     }
 
-    async fn fetch_and_write(&self, read: PackRead) -> Result<(), WorkerError> {
+    /// Fetches frames, and returns them for writing. If their pack is not there, this finds and writes their chunks itself.
+    async fn fetch_or_find(&self, read: PackRead) -> Result<Vec<Group>, WorkerError> {
         let pack = read.pack;
-        let mut missed = self.fetch(read).await?;
-        if missed.is_empty() {
-            return Ok(());
-        }
+        let mut missed = match self.fetch(read).await? {
+            Fetched::Groups(groups) => return Ok(groups),
+            Fetched::Missed(frames) => frames,
+        };
         // Perhaps a cycle has let the pack go since the restore began.
         let mut wants: Vec<Want> = missed.iter().flat_map(|frame| &frame.wants).copied().collect();
         let places = match self.reader.moves().resolve_missed(pack, &hints_of(&wants)).await {
@@ -496,20 +477,27 @@ impl Job {
             lead_to(&mut wants, places);
             missed.clear();
             for read in plan_reads(&wants, self.request.merge_gap) {
-                missed.extend(self.fetch(read).await?);
+                match self.fetch(read).await? {
+                    // The next read may need the room that these groups hold, so they are written here.
+                    Fetched::Groups(groups) => {
+                        for group in groups {
+                            self.open_and_write(group).await?;
+                        }
+                    }
+                    Fetched::Missed(frames) => missed.extend(frames),
+                }
             }
         }
         for frame in &missed {
             self.write_frame_alone(frame).await?;
         }
-        Ok(())
+        Ok(Vec::new())
     }
 
-    /// Fetches frames and writes what is wanted of them. Returns them if the pack is not there.
-    async fn fetch(&self, read: PackRead) -> Result<Vec<FrameRead>, WorkerError> {
+    async fn fetch(&self, read: PackRead) -> Result<Fetched, WorkerError> {
         let length = read.range.end - read.range.start;
-        let permits = (length.div_ceil(1 << 10)) as u32;
-        let _flight = self.flight.acquire_many(permits).await.expect("never closed");
+        let room = Arc::clone(&self.flight).acquire_many_owned(length.div_ceil(1 << 10) as u32);
+        let room = room.await.expect("never closed");
         let fetched = self.reader.part(read.pack, read.range.clone());
         let fetching = self.request.progress.time(Stage::Fetch);
         let fetched = fetched.await;
@@ -517,13 +505,13 @@ impl Job {
         let (keys, bytes) = match fetched {
             Ok(fetched) => fetched,
             // Perhaps a cycle has moved it, also if a store that is away does not say so.
-            Err(error) if error.is_missing() || error.is_unseen() => return Ok(read.frames),
+            Err(error) if error.is_missing() || error.is_unseen() => return Ok(Fetched::Missed(read.frames)),
             Err(error) if error.is_lost() => {
                 // Perhaps only one of these frames is damaged, so try each of them.
                 for frame in read.frames {
                     self.write_frame_alone(&frame).await?;
                 }
-                return Ok(Vec::new());
+                return Ok(Fetched::Groups(Vec::new()));
             }
             Err(error) => return Err(error.into()),
         };
@@ -532,35 +520,43 @@ impl Job {
             outcome.requests += 1;
         });
         self.request.progress.add_stored(length);
-        let mut frames = read.frames.into_iter();
-        loop {
-            let group: Vec<FrameRead> = frames.by_ref().take(FRAMES_AT_ONCE).collect();
-            if group.is_empty() {
-                return Ok(Vec::new());
-            }
-            let (keys, reader) = (Arc::clone(&keys), Arc::clone(&self.reader));
-            let (buffers, bytes, first) = (Arc::clone(&self.plain_buffers), bytes.clone(), read.range.start);
-            let opened = self.cores.run(move || {
-                let mut writes = Vec::new();
-                let mut harmed = Vec::new();
-                for frame in group {
-                    let start = (u64::from(frame.at.frame_offset) - first) as usize;
-                    let sealed = &bytes[start..start + frame.at.frame_length as usize];
-                    let checked = open_pieces_in(&keys, FrameKind::Data, sealed, &buffers)
-                        .and_then(|pieces| check_wants(&reader, &pieces, &frame));
-                    match checked {
-                        Ok(checked) => writes.extend(checked),
-                        Err(_) => harmed.push(frame),
-                    }
+        let part = Arc::new(Part {
+            keys,
+            start: read.range.start,
+            bytes,
+            _room: room,
+        });
+        let groups = read.frames.chunks(FRAMES_AT_ONCE).map(|frames| Group {
+            part: Arc::clone(&part),
+            frames: frames.to_vec(),
+        });
+        Ok(Fetched::Groups(groups.collect()))
+    }
+
+    /// Opens frames, checks what is wanted of them, and writes it.
+    async fn open_and_write(&self, Group { part, frames }: Group) -> Result<(), WorkerError> {
+        let (reader, buffers) = (Arc::clone(&self.reader), Arc::clone(&self.plain_buffers));
+        let opened = self.cores.run(move || {
+            let mut writes = Vec::new();
+            let mut harmed = Vec::new();
+            for frame in frames {
+                let start = (u64::from(frame.at.frame_offset) - part.start) as usize;
+                let sealed = &part.bytes[start..start + frame.at.frame_length as usize];
+                let checked = open_pieces_in(&part.keys, FrameKind::Data, sealed, &buffers)
+                    .and_then(|pieces| check_wants(&reader, &pieces, &frame));
+                match checked {
+                    Ok(checked) => writes.extend(checked),
+                    Err(_) => harmed.push(frame),
                 }
-                (writes, harmed)
-            });
-            let (writes, harmed) = opened.await;
-            self.write(writes).await?;
-            for frame in harmed {
-                self.write_frame_alone(&frame).await?;
             }
+            (writes, harmed)
+        });
+        let (writes, harmed) = opened.await;
+        self.write(writes).await?;
+        for frame in harmed {
+            self.write_frame_alone(&frame).await?;
         }
+        Ok(())
     }
 
     /// The slow way: fetches each chunk of a frame separately, wherever it is. What is missing then is damage.

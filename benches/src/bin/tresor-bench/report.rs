@@ -145,7 +145,7 @@ impl Report {
         writeln!(
             out,
             "Workload: {} disks with {} in all. {} of it are allocated on day 1, and {} on day 2 (`scripts/disks.sh --{}`). \
-             The disks are in the page cache. Every tool begins with an empty local repository. Its time ends when all that it wrote is on disk. The benchmark compared every restored disk byte for byte. \
+             The disks are in the page cache, and so is a repository before its restore. Every tool begins with an empty local repository. Its time ends when all that it wrote is on disk. The benchmark compared every restored disk byte for byte. \
              Rounds: {}. The table shows the best time and memory, with the median in parentheses.\n",
             size.disks,
             bytes(size.logical_bytes),

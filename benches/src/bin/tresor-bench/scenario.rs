@@ -8,7 +8,7 @@ use tresor_vocabulary::causes::chain;
 use crate::error::{BenchError, io};
 use crate::measure::{self, Cost};
 use crate::tools::{self, Said, Tool};
-use crate::workload::{Day, Workload, check_restored, count_files};
+use crate::workload::{Day, Workload, check_restored, count_files, warm_files};
 
 /// What one tool did in one round. Steps after a failure are missing.
 #[derive(Debug, Clone, Serialize)]
@@ -94,6 +94,8 @@ fn restore(tool: &dyn Tool, repository: &Path, day: &Day, work: &Path) -> Result
     let to = work.join("restored");
     std::fs::create_dir(&to).map_err(io("create", &to))?;
     quiet(repository)?;
+    // Some tools leave their repository in the page cache, and others do not. All begin alike.
+    warm_files(&tool.store(repository))?;
     let (mut cost, _) = measure::run(&mut tool.restore(repository, day, &to))?;
     until_on_disk(&mut cost, &to)?;
     eprintln!(

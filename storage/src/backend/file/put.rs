@@ -14,6 +14,11 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use super::{BackendError, FILE_MODE, FOLDER, FOLDER_MODE, Root, STAGING, lock, split, sync_folder};
 
+/// Writes of at least this length go past the page cache. Each of them waits for the disk, so shorter ones would be slow.
+const DIRECT_MIN: usize = 1 << 20;
+/// Such writes begin and end at multiples of this, in the file as in memory. A disk with larger blocks refuses them.
+const BLOCK: usize = 4096;
+
 #[derive(Debug)]
 pub(super) struct Writing {
     /// The object's folder; none: the root.
@@ -42,9 +47,28 @@ impl Drop for Staged {
 
 impl Writing {
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Errno> {
+        let written = self.write_past_cache(bytes)?;
         self.file
-            .write_all(bytes)
+            .write_all(&bytes[written..])
             .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
+    }
+
+    /// Writes the first whole blocks of many bytes straight to the disk. Returns the count of written bytes, which is 0 if the file system refuses.
+    ///
+    /// Nobody reads a pack soon, so it would only push the data of guests out of the cache. Filling the cache also takes up to a twelfth of a first backup's work.
+    /// This write alone is not durable. The file is still synced before it gets its name.
+    fn write_past_cache(&self, bytes: &[u8]) -> Result<usize, Errno> {
+        let fits = bytes.len() >= DIRECT_MIN && bytes.as_ptr().addr().is_multiple_of(BLOCK);
+        if !fits || rustix::fs::fcntl_setfl(&self.file, OFlags::DIRECT).is_err() {
+            return Ok(0);
+        }
+        let written = rustix::io::write(&self.file, &bytes[..bytes.len() / BLOCK * BLOCK]);
+        rustix::fs::fcntl_setfl(&self.file, OFlags::empty())?;
+        match written {
+            // A failed write does not move the file's position, so the next one begins at the same place.
+            Err(Errno::INVAL | Errno::INTR) => Ok(0),
+            written => written,
+        }
     }
 
     /// Whether the file got its name although the call failed. Over NFS a call whose answer was lost runs again, and

@@ -288,3 +288,58 @@ fn errors_of_the_system_mean_what_helps() {
         assert_eq!(map_errno("put", "a", errno).kind(), kind, "{errno}");
     }
 }
+
+/// A file's bytes, and how many of them came from a disk instead of the page cache.
+fn read_counted(path: &Path) -> (Vec<u8>, usize) {
+    let from_disks = || {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        let count = counts.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+        count.map_or(0, |count| count.parse::<usize>().unwrap())
+    };
+    let before = from_disks();
+    (std::fs::read(path).unwrap(), from_disks() - before)
+}
+
+#[tokio::test]
+async fn a_large_object_goes_past_the_page_cache_and_is_whole_wherever_its_buffers_begin() {
+    use std::io::Write as _;
+    use std::os::unix::fs::OpenOptionsExt as _;
+
+    use crate::buffers::{Aligned, Reused as _};
+
+    const MIB: usize = 1 << 20;
+    let mut memory = Aligned::with_capacity(11 * MIB);
+    memory.resize(11 * MIB);
+    blake3::Hasher::new().finalize_xof().fill(&mut memory);
+    let noise = Bytes::from(memory);
+    let folder = tempfile::tempdir().unwrap();
+
+    // A folder in memory has no way past the cache, so the test first tries that itself.
+    let (probe, direct) = (folder.path().join("probe"), OFlags::DIRECT.bits() as i32);
+    let made = File::options()
+        .write(true)
+        .create_new(true)
+        .custom_flags(direct)
+        .open(&probe);
+    let can_pass = made.and_then(|mut file| file.write_all(&noise)).is_ok() && read_counted(&probe).1 >= noise.len();
+
+    let backends = [open(&folder), staged(&folder)];
+    for (number, backend) in backends.iter().enumerate() {
+        let pack = noise.slice(..10 * MIB + 123);
+        let ways = [
+            ("pack", vec![pack.clone()]),
+            ("shifted-in-memory", vec![noise.slice(1..3 * MIB)]),
+            ("shifted-in-the-file", vec![noise.slice(..5), pack.clone(), pack]),
+        ];
+        for (way, buffers) in ways {
+            let name = format!("{way}-{number}");
+            backend.create(&name, &buffers).await.unwrap();
+            let (bytes, from_disk) = read_counted(&folder.path().join(&name));
+            assert!(bytes == buffers.concat(), "{name}");
+            assert!(
+                way != "pack" || !can_pass || from_disk >= 10 * MIB,
+                "{name}: {from_disk}"
+            );
+        }
+    }
+}

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rustix::io::Errno;
 
 use super::put::{At, Failed, Writing};
-use super::threads::Kept;
+use super::threads::{Kept, Threads};
 use super::{BackendError, FileBackend, Root, check_name, map_errno, range_length};
 use crate::bounds::{PACK_MAX, READ_REQUEST_MAX};
 use crate::buffers::{Aligned, Pool};
@@ -23,10 +23,14 @@ use crate::throttle::{Direction, Pace};
 const LARGE: usize = 1 << 20;
 /// The most that other reads ask for at once; only whole packs are longer.
 const PART: usize = READ_REQUEST_MAX as usize;
-/// Buffers for parts that are kept while nobody reads.
-const IDLE: usize = 3;
+/// Buffers for parts that are kept while others are in use. The allocator keeps freed ones for a second, so fewer would take more memory.
+const IDLE_PARTS: usize = 12;
+/// Those that are kept while nobody reads.
+const RESTING_PARTS: usize = 3;
 /// Buffers for packs that are kept while others are read or written.
 const IDLE_PACKS: usize = 4;
+/// Bytes of one write to a disk of this machine while no limit applies. They are enough to go past the page cache, and a new limit is seen soon.
+const WRITE_MAX: usize = 8 << 20;
 /// Tries of a put whose folder is removed under it again and again.
 const FOLDER_TRIES: usize = 16;
 
@@ -40,8 +44,8 @@ pub(super) struct Buffers {
 impl Buffers {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
-            parts: Pool::new(PART, IDLE),
-            packs: Pool::while_shared(PACK_MAX, IDLE_PACKS),
+            parts: Pool::while_shared(PART, IDLE_PARTS, RESTING_PARTS),
+            packs: Pool::while_shared(PACK_MAX, IDLE_PACKS, 0),
         })
     }
 
@@ -174,7 +178,12 @@ fn step(
     pace: &Pace,
     (written, paid): &mut (usize, Paid),
 ) -> Result<Put, BackendError> {
-    while let Some((bytes, next)) = at.next(buffers, pace.slice(Direction::Upload)) {
+    let slice = || match root.threads {
+        Threads::Common if pace.is_open(Direction::Upload) => WRITE_MAX,
+        // A share needs its cache to keep the network busy.
+        _ => pace.slice(Direction::Upload),
+    };
+    while let Some((bytes, next)) = at.next(buffers, slice()) {
         let unpaid = (*written + bytes.len()).saturating_sub(paid.0);
         if unpaid > 0 {
             if !pace.try_take(Direction::Upload, unpaid) {

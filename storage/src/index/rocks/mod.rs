@@ -24,7 +24,7 @@ mod slots;
 mod stamp;
 mod writers;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -399,7 +399,7 @@ impl Shared {
         ids: &[ChunkId],
         mut decide: impl FnMut(usize, Option<Entry>) -> Option<Entry>,
     ) -> Result<(), IndexError> {
-        let mut changed: HashMap<ChunkId, Entry> = HashMap::with_capacity(ids.len());
+        let mut changed: BTreeMap<ChunkId, Entry> = BTreeMap::new();
         for (at, existing) in self.entries(ids)?.into_iter().enumerate() {
             let before = changed.get(&ids[at]).copied().or(existing);
             if let Some(after) = decide(at, before) {
@@ -485,6 +485,9 @@ impl Shared {
             Some(session) => may_answer(by.as_deref(), session, pack),
             None => is_preferred(by.as_deref(), pack),
         };
+        // In this order, each insert walks through memory that the one before has brought into the cache. Equal ids keep their order.
+        let mut entries: Vec<&(ChunkId, Location)> = entries.iter().collect();
+        entries.sort_by_key(|(id, _)| id);
         let ids: Vec<ChunkId> = entries.iter().map(|(id, _)| *id).collect();
         self.change_all(state, &ids, |at, existing| {
             let after = Some(entry::decide_insert(existing, entries[at].1, is_good));
