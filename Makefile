@@ -15,9 +15,7 @@ SHELL := bash
 
 .DEFAULT_GOAL := help
 PREFIX ?= /usr/local
-# With TUNED=1, the program is arranged by what backups and restores do most. That takes several times as long to build.
-PROGRAM := $(CARGO_TARGET_DIR)/$(if $(TUNED),tuned,release)/tresor
-BUILD := $(if $(TUNED),scripts/tuned.sh >/dev/null,cargo build --release --locked -p tresor)
+PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 
 .PHONY: this-clone help env build install deb files-image demo test test-long fmt bench bench-full bench-far bench-space disks clean-disks
 
@@ -25,7 +23,6 @@ help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo; echo "  make demo takes DISK=path (your own image, in any format; the demo works on a copy) and KEEP=folder."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."
-	@echo "  make install and make deb take TUNED=1: the compilers arrange the program by what backups do. That takes several times as long."
 
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
 	@$(foreach name,$(SETTINGS),echo 'export $(name)="$($(name))"';)
@@ -35,8 +32,8 @@ this-clone: ## have cargo compile this clone again, if another one has used the 
 	@scripts/this-clone.sh
 
 build: ## build the program and print its path
-	@scripts/install-deps.sh build $(if $(TUNED),tuned)
-	$(BUILD)
+	@scripts/install-deps.sh build
+	cargo build --release --locked -p tresor
 	@echo "built: $(PROGRAM)"
 
 install: build ## install the program in PREFIX/bin (/usr/local), and its line tables for backtraces in .debug beside it
@@ -44,8 +41,8 @@ install: build ## install the program in PREFIX/bin (/usr/local), and its line t
 		$(DESTDIR)$(PREFIX)/bin/.debug/tresor.debug
 
 deb: ## build the Debian package, in $CARGO_TARGET_DIR/debian
-	@scripts/install-deps.sh build deb $(if $(TUNED),tuned)
-	$(BUILD)
+	@scripts/install-deps.sh build deb
+	cargo build --release --locked -p tresor
 	@mkdir -p $(CARGO_TARGET_DIR)/debian
 	@deploy/debian/build.sh $(PROGRAM) $(CARGO_TARGET_DIR)/debian
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what Tresor needs on Debian or Ubuntu, and only what is missing: where nothing is, no network is used.
 #
-#   scripts/install-deps.sh [build] [deb] [test] [machines] [demo] [bench] [tuned]    (build when none is given)
+#   scripts/install-deps.sh [build] [deb] [test] [machines] [demo] [bench]    (build when none is given)
 #
 # System packages by apt-get, with sudo when not root. cargo-nextest and cargo-deny, when missing, come as Python packages
 # with scripts/deploy-tools.sh, or are compiled where there is none for this machine.
@@ -189,15 +189,6 @@ deb() {
     flush
 }
 
-# Compilers of the same LLVM as that of rustc.
-tuned() {
-    local llvm
-    llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-    command_from "clang-$llvm"
-    command_from "llvm-profdata-$llvm" "llvm-$llvm"
-    flush
-}
-
 demo() {
     # Whatever version is there: a demonstration changes no QEMU.
     command_from qemu-nbd qemu-utils
@@ -217,7 +208,7 @@ bench() {
 [ $# -gt 0 ] || set -- build
 for group in "$@"; do
     case $group in
-        build | deb | machines | demo | bench | tuned) "$group" ;;
+        build | deb | machines | demo | bench) "$group" ;;
         test) test_ ;;
         *) sed -n '2,7p' "$0" | sed 's/^# \{0,1\}//' >&2; exit 2 ;;
     esac
