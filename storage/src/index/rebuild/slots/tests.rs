@@ -549,9 +549,12 @@ async fn an_index_without_complete_slots_of_a_group_writes_no_checkpoint() {
 #[tokio::test]
 async fn a_checkpoint_of_many_pieces_is_read_in_part() {
     let mut world = World::new().await;
-    let (pack, ..) = world.put(1, 0, &[1]).await;
-    let place = world.packs[&pack][0].1;
     let slots: SlotSet = crate::index::slot::slots_of(0).collect();
+    // The owner never hears of this pack's chunk, but a rebuild finds it. Keys are random, so take a chunk outside of the slots that are compared.
+    let is_outside = |n: &u32| !slots.contains(crate::index::slot::slot_of(&world.chunk(*n).1));
+    let chunk = (0..).find(is_outside).unwrap();
+    let (pack, ..) = world.put(1, 0, &[chunk]).await;
+    let place = world.packs[&pack][0].1;
     world.owner.begin_slots(&SlotSet::all(), 2).await.unwrap();
     // 64 slots of 3500 entries: two pieces.
     let id = |slot: u16, n: u32| {
