@@ -496,6 +496,9 @@ mod tests {
             let segments: Vec<u64> = present.into_iter().map(|(segment, _)| segment).collect();
             assert_eq!(segments, (0..root.segments()).filter(is_there).collect::<Vec<_>>());
             assert_eq!(*source.1.lock().unwrap(), [0, 16, 1 + 59]);
+            // Back at the start, the nodes that were read ahead must not push each other out.
+            assert_eq!(tree.present(0..16 * 256).await.unwrap().len(), 15);
+            assert_eq!(source.1.lock().unwrap()[2], 1 + 59 + 15);
         });
     }
 

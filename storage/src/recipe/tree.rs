@@ -1,6 +1,6 @@
 //! Reads any leaf of a recipe by its segment, and keeps the nodes above it for the next one.
 
-use std::collections::HashMap;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
@@ -21,6 +21,9 @@ const NODES_KEPT: usize = 32;
 /// Nodes above leaves that are read at once. Each lies in a frame of its own, so a far store would be waited for once for each GiB of a disk.
 const NODES_AT_ONCE: u64 = NODES_KEPT as u64 / 2;
 
+/// The level of a node, and its index there.
+type Place = (u8, u64);
+
 /// Gives the bytes of recipe nodes.
 #[async_trait]
 pub trait NodeSource: Send + Sync {
@@ -38,7 +41,8 @@ pub struct Tree {
     root: Root,
     keys: IdKeys,
     source: Arc<dyn NodeSource>,
-    kept: Mutex<HashMap<(u8, u64), Arc<Node>>>,
+    /// The node that was used last comes first.
+    kept: Mutex<VecDeque<(Place, Arc<Node>)>>,
 }
 
 impl Tree {
@@ -48,7 +52,7 @@ impl Tree {
             root,
             keys,
             source,
-            kept: Mutex::new(HashMap::new()),
+            kept: Mutex::default(),
         }
     }
 
@@ -75,16 +79,18 @@ impl Tree {
 
     /// The node of that index in a level above the leaves; `None` for holes and beyond the end.
     pub(super) async fn node(&self, level: u8, index: u64) -> Result<Option<Arc<Node>>> {
-        let kept = self
-            .kept
-            .lock()
-            .expect("no panic while held")
-            .get(&(level, index))
-            .cloned();
-        match kept {
+        match self.kept_node((level, index)) {
             Some(node) => Ok(Some(node)),
             None => self.read_node(level, index).await,
         }
+    }
+
+    fn kept_node(&self, wanted: Place) -> Option<Arc<Node>> {
+        let mut kept = self.kept.lock().expect("no panic while held");
+        let at = kept.iter().position(|(place, _)| *place == wanted)?;
+        let (place, node) = kept.remove(at)?;
+        kept.push_front((place, Arc::clone(&node)));
+        Some(node)
     }
 
     /// The indexes, in the level below, of what is under a node. There is nothing below level 0.
@@ -102,15 +108,10 @@ impl Tree {
         let children = (self.width(level - 1) - before).min(NODE_CHILDREN as u64) as usize;
         let node = Arc::new(Node::decode(&bytes, &self.keys, child.id, level, children).doing(doing)?);
         let mut kept = self.kept.lock().expect("no panic while held");
-        if kept.len() >= NODES_KEPT {
-            // Nodes are used in the order of the disk, so drop the one that ends first.
-            let end =
-                |(level, index): &(u8, u64)| ((index + 1) * (NODE_CHILDREN as u64).pow(u32::from(*level)), *level);
-            if let Some(oldest) = kept.keys().copied().min_by_key(end) {
-                kept.remove(&oldest);
-            }
-        }
-        kept.insert((level, index), Arc::clone(&node));
+        // Another task may have read it meanwhile.
+        kept.retain(|(place, _)| *place != (level, index));
+        kept.truncate(NODES_KEPT - 1);
+        kept.push_front(((level, index), Arc::clone(&node)));
         Ok(Some(node))
     }
 
