@@ -59,11 +59,13 @@ test: ## run all checks of CI: format, lints, tests, documentation and licences
 	@scripts/install-deps.sh build
 	@scripts/test.sh
 
-test-long: ## run the tests that take minutes each: a guest that boots, and kills at random moments (as root)
+test-long: ## run the tests that take minutes each: real object stores, a guest that boots, and faults at random moments (as root)
 	@scripts/install-deps.sh build test machines
+	@scripts/real-stores.sh
 	cargo build --release --locked -p tresor
 	cargo build --workspace --bins --tests --locked
 	TRESOR_REQUIRE_MACHINES=1 cargo nextest run --workspace --locked --run-ignored only -E 'test(/(^|::)long_/)'
+	@git rev-parse HEAD >"$${XDG_CACHE_HOME:-$$HOME/.cache}/tresor/long-run" 2>/dev/null || true
 
 fmt: ## format all code
 	cargo fmt --all

@@ -56,6 +56,9 @@ fn of_control(error: &ControlError, vault: &str) -> Option<String> {
 }
 
 fn of_storage(error: &tresor_storage::Error, vault: &str) -> Option<String> {
+    if let Some(hint) = error.hint() {
+        return Some(hint.to_owned());
+    }
     match error {
         tresor_storage::Error::While(_, source) => of_storage(source, vault),
         tresor_storage::Error::Key(KeyError::Wrong(..)) => Some(String::from(
@@ -84,7 +87,7 @@ fn of_storage(error: &tresor_storage::Error, vault: &str) -> Option<String> {
             "mount the disk of the store, then try again; `tresor vault list` shows where each vault is",
         )),
         tresor_storage::Error::Vault(VaultError::NoVault(..)) => Some(String::from(
-            "`tresor vault list` shows the vaults, and `tresor vault create NAME --store URL` makes one",
+            "check the URL, that its disk is mounted, and that no expiry rule has emptied the bucket; `tresor vault list` shows the vaults",
         )),
         tresor_storage::Error::Vault(VaultError::NotThere("disk", ..)) => {
             Some(String::from("`tresor point show POINT` lists its disks"))

@@ -124,6 +124,7 @@ fn start(app: &App, verb: Verb, word: &str) -> Result<Answer, CliError> {
 fn fail(error: &CliError, vault: &str, screen: &Screen) -> Answer {
     let failure = error.failure();
     let (message, hint) = (error.chain(), hint(error, vault));
+    let (message, hint) = (shortened(&message), hint.as_deref().map(shortened));
     screen.say(&format!("error: {message}"));
     if let Some(hint) = &hint {
         screen.say(&format!("hint: {hint}"));
@@ -162,4 +163,14 @@ fn refuse(error: &clap::Error) -> ExitCode {
         let _ = screen.print(&screen.answer(&ErrorShown { error: parts }, String::new));
     }
     ExitCode::from(Failure::Usage.code().number())
+}
+
+/// Cuts words that no real name or path is as long as. An error repeats what somebody typed, however long that was.
+fn shortened(text: &str) -> String {
+    const WORD_MAX: usize = 400;
+    let words = text.split(' ').map(|word| match word.char_indices().nth(WORD_MAX) {
+        Some((end, _)) => format!("{}…", &word[..end]),
+        None => word.to_owned(),
+    });
+    words.collect::<Vec<_>>().join(" ")
 }

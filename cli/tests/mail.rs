@@ -5,22 +5,14 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use crate::common::node::{Node, until};
-use crate::common::{Ran, Site, files};
+use crate::common::{Ran, Site, files, servers};
 
 const USER: &str = "tresor";
 const PASSWORD: &str = "staple-battery-horse";
 
 /// The interpreter that has aiosmtpd, or none after having said by name what is skipped.
 fn python() -> Option<PathBuf> {
-    let cache = || {
-        let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"));
-        let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home)?;
-        Some(cache.join("tresor/servers"))
-    };
-    let servers = std::env::var_os("TRESOR_TEST_SERVERS")
-        .map(PathBuf::from)
-        .or_else(cache)?;
-    let path = servers.join("python/bin/python");
+    let path = servers().join("python/bin/python");
     let has_it = Command::new(&path)
         .args(["-c", "import aiosmtpd"])
         .stderr(Stdio::null())

@@ -4,6 +4,7 @@
 mod common;
 
 mod backup_restore;
+mod buckets;
 mod clocks;
 mod cluster;
 mod exit_codes;
@@ -15,6 +16,7 @@ mod job_log;
 // It reads the numbers of system calls.
 #[cfg(target_arch = "x86_64")]
 mod kills;
+mod last_copy;
 mod limits;
 mod locked;
 mod mail;
@@ -33,3 +35,4 @@ mod stores;
 mod support;
 mod upgrades;
 mod vaults;
+mod verdict;

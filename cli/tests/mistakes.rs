@@ -218,3 +218,35 @@ fn a_time_before_the_first_point_is_named_as_it_was_typed() {
         &["web has no point from 2020-01-01 or earlier", "tresor point list web"],
     );
 }
+
+#[test]
+fn oversized_input_is_neither_read_nor_repeated_in_full() {
+    let site = Site::new();
+    let huge = site.file("huge", "");
+    std::fs::File::options()
+        .write(true)
+        .open(&huge)
+        .unwrap()
+        .set_len(1 << 40)
+        .unwrap();
+    site.json(&["backup", &site.file("web.img", [1; 512])]);
+    let (key, new) = (site.text("home/node/coordinator/cluster.key"), site.text("new"));
+    let restore = [
+        "--home",
+        &new,
+        "cluster",
+        "restore",
+        &huge,
+        "--cluster-key",
+        &key,
+        "--address",
+        "127.0.0.1:1",
+    ];
+    let restore = site.run(&restore);
+    assert!(
+        restore.code != 0 && restore.stderr.contains(&huge) && !restore.stderr.contains("memory"),
+        "{restore}"
+    );
+    let long = site.run(&["vault", "show", &"x".repeat(50_000)]);
+    assert!(long.code != 0 && long.stderr.len() < 2000, "{}", long.stderr.len());
+}

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::common::node::Node;
 use crate::common::{Site, files, first_release_or_skipped, noise, program};
 
-fn back_up(site: &Site, seed: u64) -> (String, Vec<u8>) {
+pub(crate) fn back_up(site: &Site, seed: u64) -> (String, Vec<u8>) {
     let bytes = noise(seed, 400_000);
     let image = site.file("web.img", &bytes);
     let made = site.json(&["backup", &image]);
@@ -21,7 +21,7 @@ fn behind(site: &Site) -> Vec<(Value, Value)> {
         .collect()
 }
 
-fn assert_restores(site: &Site, (point, bytes): &(String, Vec<u8>), options: &[&str]) {
+pub(crate) fn assert_restores(site: &Site, (point, bytes): &(String, Vec<u8>), options: &[&str]) {
     let copy = site.text("back.img");
     site.json(&[&["restore", point, "--to", &copy, "--overwrite"], options].concat());
     assert!(std::fs::read(&copy).unwrap() == *bytes, "{options:?}");

@@ -158,7 +158,7 @@ impl Frame {
 
 /// Items whose newest point is not as new as it should be.
 pub(crate) fn not_safe(counts: &v1::ItemCounts) -> u64 {
-    counts.late + counts.failing + counts.never
+    counts.damaged + counts.late + counts.failing + counts.never
 }
 
 #[cfg(test)]

@@ -150,6 +150,11 @@ fn refused(status: &Status) -> Response {
     json(code, error(status))
 }
 
+pub(crate) fn too_large(limit: &str) -> Response {
+    let status = Status::invalid_argument(format!("a request may have {limit} at most"));
+    json(StatusCode::PAYLOAD_TOO_LARGE, error(&status))
+}
+
 fn json(code: StatusCode, text: impl Into<Body>) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], text.into()).into_response()
 }

@@ -187,7 +187,7 @@ impl Console {
         }
         let Ok(body) = to_bytes(body, FORM_MAX).await else {
             if path.starts_with(json::PREFIX) {
-                return StatusCode::PAYLOAD_TOO_LARGE.into_response();
+                return json::too_large(&human::size(FORM_MAX as u64));
             }
             let why = format!("a form may have {} at most", human::size(FORM_MAX as u64));
             let large = Trouble::refused(Kind::Invalid, why, "go back, and send it in parts");

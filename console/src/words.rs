@@ -7,6 +7,7 @@ use url::form_urlencoded::Serializer;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Ok,
+    Damaged,
     Late,
     Failing,
     Never,
@@ -16,7 +17,8 @@ pub(crate) enum Standing {
 
 impl Standing {
     /// All of them, those that need somebody first.
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Damaged,
         Self::Failing,
         Self::Never,
         Self::Late,
@@ -35,6 +37,7 @@ impl Standing {
         match self {
             Self::Ok => "ok",
             Self::Late => "late",
+            Self::Damaged => "damaged",
             Self::Failing => "failing",
             Self::Never => "never",
             Self::NoSchedule => "no schedule",
@@ -47,7 +50,7 @@ impl Standing {
         match self {
             Self::Ok => "ok",
             Self::Late | Self::NoSchedule => "late",
-            Self::Failing => "failing",
+            Self::Damaged | Self::Failing => "failing",
             Self::Never => "never",
             Self::Unprotected => "off",
         }
@@ -58,14 +61,14 @@ impl Standing {
         match self {
             Self::Ok => "good",
             Self::Late | Self::NoSchedule => "warn",
-            Self::Failing | Self::Never => "bad",
+            Self::Damaged | Self::Failing | Self::Never => "bad",
             Self::Unprotected => "soft",
         }
     }
 
     /// Whether its newest point is as new as it should be.
     pub(crate) fn is_safe(self) -> bool {
-        !matches!(self, Self::Late | Self::Failing | Self::Never)
+        !matches!(self, Self::Damaged | Self::Late | Self::Failing | Self::Never)
     }
 }
 

@@ -70,6 +70,18 @@ pub(crate) fn item_id(name: &str, vault: VaultId) -> ItemId {
     ItemId(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
+/// The end of a verify or check that found so many things wrong, which harm these points.
+pub(crate) fn examined(findings: u64, harmed: &[PointId]) -> Outcome {
+    Outcome::Examined(Examination {
+        counts: Counts::default(),
+        harmed: harmed.to_vec(),
+        findings,
+        is_all: true,
+        damage: Damage::default(),
+        damage_is_all: true,
+    })
+}
+
 /// Whatever commands can be given to.
 pub(crate) trait Acts {
     /// Applies a command of an actor.
@@ -177,15 +189,7 @@ pub(crate) trait Acts {
             occurrence: None,
         };
         let job = JobId(self.makes(Command::Enqueue(spec)));
-        let found = Examination {
-            counts: Counts::default(),
-            harmed: Vec::new(),
-            findings,
-            is_all: true,
-            damage: Damage::default(),
-            damage_is_all: true,
-        };
-        self.ends_well(job, worker, Outcome::Examined(found));
+        self.ends_well(job, worker, examined(findings, &[]));
         job
     }
 
@@ -328,6 +332,7 @@ impl Story {
         let worker = story.adds_worker("w1");
         story.makes_vault(MAIN, "main", worker);
         story.worker = worker;
+        story.state.assume_key_copy();
         story
     }
 

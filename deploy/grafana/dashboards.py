@@ -155,9 +155,10 @@ def fleet():
 
     return dashboard("tresor-fleet", "Tresor: is everything safe?", "This page shows whether every machine is protected, and which ones are not. If everything is green, all machines are safe.", [
         ("In ten seconds", [
-            state("ok", "Safe", "These items have a point that is as new as their policy demands.", None),
+            stat("Verdict", "This is the first line of `tresor status`. It also counts damaged points and stores in danger.", "short", f'max({C}verdict{{state="safe"}})', GOOD_FROM_ONE, text=[(0, "not safe"), (1, "safe")]),
+            state("ok", "Safe", "These items have a whole point that is as new as their policy demands.", None),
             stat("Late", "These items had no backup in time. `tresor item list --state late` names them.", "short", f"max({C}items_late)", BAD_ABOVE_ZERO),
-            state("failing", "Failing", "The newest job of these items failed. `tresor item list --state failing` names them.", BAD_ABOVE_ZERO),
+            stat("Failing", "The newest job of these items failed. `tresor item list --state failing` names them.", "short", f"max({C}items_failing)", BAD_ABOVE_ZERO),
             state("never", "Never backed up", "These items are protected but have no point yet. `tresor item list --state never` names them.", WARN_ABOVE_ZERO),
             state("no_schedule", "No schedule", "These items are protected, but no schedule backs them up.", WARN_ABOVE_ZERO),
             stat("Damaged", "The newest point of these items is damaged.", "short", f"max({C}items_harmed)", BAD_ABOVE_ZERO),

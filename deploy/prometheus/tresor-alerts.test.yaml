@@ -690,13 +690,18 @@ tests:
     interval: 1m
     input_series:
       - {series: 'tresor_coordinator_store_state{instance="a:7421",vault="main",store="s3://b/v",state="away"}', values: '1x5'}
+      - {series: 'tresor_coordinator_store_state{instance="a:7421",vault="main",store="s3://c/v",state="lost"}', values: '1x5'}
     alert_rule_test:
       - eval_time: 1m
         alertname: TresorStoreAway
         exp_alerts:
           - exp_labels: {vault: "main", store: "s3://b/v", severity: "critical"}
             exp_annotations:
-              summary: "Store s3://b/v of vault main does not answer"
+              summary: "Store s3://b/v of vault main does not answer, or no longer has the vault"
+              runbook_url: docs/runbooks/TresorStoreAway.md
+          - exp_labels: {vault: "main", store: "s3://c/v", severity: "critical"}
+            exp_annotations:
+              summary: "Store s3://c/v of vault main does not answer, or no longer has the vault"
               runbook_url: docs/runbooks/TresorStoreAway.md
   - name: TresorStoreDoubted
     interval: 1m

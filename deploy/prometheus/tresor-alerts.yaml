@@ -20,7 +20,7 @@ groups:
           summary: "{{ $value }} items have no backup as fresh as their policy wants"
           runbook_url: docs/runbooks/TresorItemsLate.md
       - alert: TresorItemsFailing
-        expr: max(tresor_coordinator_items_by_state{state="failing"}) > 0
+        expr: max(tresor_coordinator_items_failing or tresor_coordinator_items_by_state{state="failing"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -314,11 +314,11 @@ groups:
           summary: "Store {{ $labels.store }} of vault {{ $labels.vault }} has lacked something for {{ $value | humanizeDuration }}"
           runbook_url: docs/runbooks/TresorStoreBehind.md
       - alert: TresorStoreAway
-        # The cluster itself waits for 15 minutes before it says so.
-        expr: max by (vault, store) (tresor_coordinator_store_state{state="away"}) > 0
+        expr: max by (vault, store) (tresor_coordinator_store_state{state=~"away|lost"}) > 0
+        for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Store {{ $labels.store }} of vault {{ $labels.vault }} does not answer"
+          summary: "Store {{ $labels.store }} of vault {{ $labels.vault }} does not answer, or no longer has the vault"
           runbook_url: docs/runbooks/TresorStoreAway.md
       - alert: TresorStoreDoubted
         expr: max by (vault, store) (tresor_coordinator_store_state{state="doubted"}) > 0

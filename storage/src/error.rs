@@ -153,6 +153,18 @@ impl Error {
         }
     }
 
+    /// What a person can do, if the cause says more than the kind.
+    pub fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::Backend(error) => error.reason().map(crate::backend::Reason::hint),
+            Self::Vault(VaultError::HeaderGone(..)) => Some(
+                "copy vault.pb and keys/ back from another store of the vault, or from old versions in the bucket, and remove any expiry rule; do not make a new vault there",
+            ),
+            Self::While(_, source) => source.hint(),
+            _ => None,
+        }
+    }
+
     /// Whether nothing was there.
     pub fn is_missing(&self) -> bool {
         self.kind() == Kind::Missing

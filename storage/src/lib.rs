@@ -32,6 +32,7 @@ pub mod manifest;
 pub mod pack;
 pub mod recipe;
 pub mod seal;
+pub mod survey;
 pub mod sweep;
 pub mod tasks;
 pub mod text;

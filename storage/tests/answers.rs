@@ -536,3 +536,41 @@ async fn a_thousand_objects_are_deleted_by_one_request() {
     server.store(3).backend.delete_many(&names[..2]).await.unwrap();
     assert_eq!(server.count(), 2);
 }
+
+#[tokio::test]
+async fn a_range_with_status_200_is_taken_and_headers_show_versions_and_expiry() {
+    let Reply::Say(status, headers, body) = object(b"bc") else {
+        unreachable!()
+    };
+    let more = "Content-Range: bytes 1-2/4\r\nx-amz-version-id: 7\r\n\
+        x-amz-expiration: expiry-date=\"Tue, 26 Jan 2027 00:00:00 GMT\", rule-id=\"a\"\r\n";
+    let store = Server::start(vec![Reply::Say(status, headers + more, body)])
+        .await
+        .store(1);
+    assert_eq!(store.backend.read_range("a", 1..3).await.unwrap(), &b"bc"[..]);
+    let lifecycle = store.counters.take_lifecycle();
+    assert!(lifecycle.has_versions);
+    assert_eq!(lifecycle.expiry.as_deref(), Some("Tue, 26 Jan 2027 00:00:00 GMT"));
+}
+
+#[tokio::test]
+async fn the_hint_of_a_refused_put_follows_its_cause() {
+    for (reply, hint) in [
+        (code(403, "RequestTimeTooSkewed"), "set the clock"),
+        (code(403, "QuotaExceeded"), "raise the quota"),
+        (code(501, "NotImplemented"), "create_only = false"),
+        (Reply::Say(413, String::new(), b"<html>".to_vec()), "64 MiB"),
+    ] {
+        let store = Server::start(vec![reply]).await.store(1);
+        let error = store
+            .backend
+            .create("a", &[Bytes::from_static(b"x")])
+            .await
+            .unwrap_err();
+        assert!(
+            error.reason().is_some_and(|reason| reason.hint().contains(hint)),
+            "{}",
+            chain(&error)
+        );
+    }
+}

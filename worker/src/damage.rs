@@ -37,6 +37,11 @@ pub(crate) fn whole(pack: PackId) -> Damage {
     std::iter::once(packs(pack, pack)).collect()
 }
 
+/// Damage that may be anywhere in these packs.
+pub(crate) fn of_packs(all: impl IntoIterator<Item = PackId>) -> Damage {
+    all.into_iter().map(|pack| packs(pack, pack)).collect()
+}
+
 /// What a reader met in one of several stores.
 pub(crate) fn of_harm(harm: &Harm) -> Damage {
     match harm.frame {

@@ -19,6 +19,10 @@ pub(crate) enum ClusterVerb {
     #[command(subcommand, arg_required_else_help = true)]
     ApiToken(ApiTokenVerb),
     ConfirmClock(YesArgs),
+    /// Confirms that the file cluster.key has a copy apart from the coordinators, which ends the warning about it
+    ///
+    /// Each coordinator has the file in its folder. If all of them are lost, no vault and no backup of the cluster opens without it.
+    ConfirmKey,
     Backup(ClusterBackupArgs),
     Restore(ClusterRestoreArgs),
     Recover(ClusterRecoverArgs),

@@ -189,9 +189,13 @@ pub(crate) enum Verb {
     Serve(ServeArgs),
     /// Shows whether everything is protected, and which problems need a person
     ///
-    /// The exit code is 0 even if there are problems. The text lists them, and `warnings` with --json. The command fails
-    /// only if it gets no answer at all.
-    Status,
+    /// The first line is the verdict. Without --check, the exit code is 0 even if there are problems. The text lists them,
+    /// and `warnings` with --json.
+    Status {
+        /// Give the verdict as the exit code: 0 if everything is safe, 3 if data are damaged, 1 if something else is not safe
+        #[arg(long)]
+        check: bool,
+    },
     /// Items: protected machines, their disks, and where to read them
     #[command(subcommand, arg_required_else_help = true)]
     Item(ItemVerb),

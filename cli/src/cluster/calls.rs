@@ -149,6 +149,7 @@ changes! {
     drain_worker(DrainWorkerRequest) -> v1::Worker;
     remove_worker(RemoveWorkerRequest) -> v1::Empty;
     confirm_clock(ConfirmClockRequest) -> v1::Empty;
+    confirm_key_copy(ConfirmKeyCopyRequest) -> v1::Empty;
     create_join_token(CreateJoinTokenRequest) -> v1::NewToken;
     create_api_token(CreateApiTokenRequest) -> v1::NewToken;
 }

@@ -94,6 +94,9 @@ fn nearest_first(coordinators: &[String], connected: Option<Address>) -> Option<
     Some(connected.into_iter().chain(others).take(ADDRESSES_MAX).collect())
 }
 
+/// The field of a refusal that only says that jobs still check the stores.
+const CHECKING: &str = "checks";
+
 impl Cluster {
     fn new(name: String, way: Way, patience: Duration, screen: &Screen) -> Self {
         Self {
@@ -197,6 +200,7 @@ impl Cluster {
         mut patience: Patience<'_>,
         mut call: impl AsyncFnMut(Client) -> Result<Response<T>, Status>,
     ) -> Result<T, ClusterError> {
+        let mut is_checking = false;
         loop {
             let refusal = match timeout(patience.of_one_try(), call(self.client())).await {
                 Ok(Ok(answer)) => {
@@ -206,6 +210,14 @@ impl Cluster {
                 Ok(Err(status)) => self.judge(&status)?,
                 Err(_) => silent(),
             };
+            // A check of a large vault takes longer than any patience. The coordinator has waited some seconds already.
+            if refusal.said && refusal.field == CHECKING {
+                if !std::mem::replace(&mut is_checking, true) {
+                    self.screen.note("waiting for the jobs that check the stores; `tresor job list` shows them, and Ctrl-C changes nothing");
+                }
+                patience.renew();
+                continue;
+            }
             if self.is_node_now(&refusal).await? {
                 patience.renew();
                 continue;

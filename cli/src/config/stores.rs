@@ -191,6 +191,27 @@ impl StoreTables {
         self.of(url)?.endpoint.as_deref()
     }
 
+    /// Says for people how a bucket is reached, by its table or the environment. None for a folder, or if nothing is set.
+    pub(crate) fn reached_by(&self, url: &str) -> Option<String> {
+        let variables: [&[&str]; 2] = match url.split_once("://")?.0 {
+            "s3" => [
+                &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"],
+                &["AWS_REGION", "AWS_DEFAULT_REGION"],
+            ],
+            "az" => [&["AZURE_STORAGE_ENDPOINT"], &[]],
+            "gs" => [&[], &[]],
+            _ => return None,
+        };
+        let [endpoint, region] = variables.map(|names| names.iter().find_map(|name| std::env::var(name).ok()));
+        let table = self.of(url);
+        let endpoint = table.and_then(|table| table.endpoint.clone()).or(endpoint);
+        let region = table.and_then(|table| table.region.clone()).or(region);
+        let at = endpoint.map(|endpoint| format!(" at {}", crate::human::url(&endpoint)));
+        let region = region.map(|region| format!(" in region {region}"));
+        let how = at.into_iter().chain(region).collect::<String>();
+        (!how.is_empty()).then(|| format!("{url}{how}"))
+    }
+
     /// The table for a store. Of several, the longest URL counts that ends at a slash of the store's path.
     fn of(&self, url: &str) -> Option<&StoreTable> {
         let url = url.trim_end_matches('/');

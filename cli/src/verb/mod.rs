@@ -101,7 +101,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Answer, CliError> {
         Verb::Backup(args) => Box::pin(backup::run(app, &args)).await,
         Verb::Restore(args) => Box::pin(restore::run(app, &args)).await,
         Verb::Serve(args) => Box::pin(serve::run(app, &args)).await,
-        Verb::Status => Box::pin(status::run(app)).await,
+        Verb::Status { check } => Box::pin(status::run(app, check)).await,
         Verb::Vault(verb) => Box::pin(vault::run(app, verb)).await,
         Verb::Item(verb) => Box::pin(item::run(app, verb)).await,
         Verb::Policy(verb) => Box::pin(policy::run(app, verb)).await,

@@ -218,6 +218,8 @@ async fn report_protection(app: &App, args: ProtectionArgs) -> Result<Answer, Cl
     let doing = || String::from("could not report on protection");
     let known = vaults(cluster.as_ref(), &asked.head).await.doing(doing)?;
     if let Some(cluster) = cluster.as_ref().filter(|_| is_held(&known, &asked.head)) {
+        let is_meant = |vault: &&v1::Vault| asked.head.vault.as_ref().is_none_or(|name| *name == vault.name);
+        known.iter().filter(is_meant).for_each(|vault| fold.vault(vault));
         let items = each_item(cluster, &asked.head, &args.items, |item| fold.item(item));
         items.await.doing(doing)?;
         let request = ListPointsRequest {

@@ -137,6 +137,7 @@ played! {
     start_session(StartSessionRequest) -> NewToken;
     end_session(EndSessionRequest) -> Empty;
     get_status(GetStatusRequest) -> StatusReport;
+    confirm_key_copy(ConfirmKeyCopyRequest) -> Empty;
     explain(ExplainRequest) -> ExplainResponse;
     create_vault(CreateVaultRequest) -> Job;
     change_keys(ChangeKeysRequest) -> Job;

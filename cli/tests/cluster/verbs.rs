@@ -279,6 +279,7 @@ fn points_are_given_up_when_confirmed_and_nobody_is_told_how_to_undelete_them() 
     };
     here.on::<GetPointRequest, _>(removed.clone());
     here.on::<RemovePointRequest, _>(removed);
+    here.on::<ListPointsRequest, _>(ListPointsResponse::default());
     let ran = here.run(&["point", "remove", "aa", "--forget"]);
     assert_eq!(ran.code, 2, "{ran}");
     assert!(here.coordinator.script.asked::<RemovePointRequest>().is_empty());

@@ -66,6 +66,23 @@ impl Site {
         Ran::new(args, self.command(args).output().unwrap())
     }
 
+    /// Runs it, and expects an exit code and some words on either output.
+    #[track_caller]
+    pub(crate) fn says(&self, args: &[&str], code: i32, words: &[&str]) -> Ran {
+        let ran = self.run(args);
+        let said = format!("{}{}", ran.stdout, ran.stderr);
+        assert!(
+            ran.code == code && words.iter().all(|word| said.contains(word)),
+            "not {code} and {words:?}: {ran}"
+        );
+        ran
+    }
+
+    /// The URL of a store in the folder.
+    pub(crate) fn url(&self, name: &str) -> String {
+        format!("file://{}", self.text(name))
+    }
+
     /// Runs it with `--json` and expects exactly one JSON value, and the exit code 0.
     pub(crate) fn json(&self, args: &[&str]) -> Value {
         let ran = self.run(&[&["--json"], args].concat());
@@ -87,6 +104,13 @@ pub(crate) fn first_release_or_skipped(story: &str) -> Option<PathBuf> {
         return None;
     }
     Some(path)
+}
+
+/// Where `scripts/test-servers.sh` installs.
+pub(crate) fn servers() -> PathBuf {
+    let named = |name| std::env::var_os(name).map(PathBuf::from);
+    let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")));
+    named("TRESOR_TEST_SERVERS").unwrap_or_else(|| cache.unwrap_or_default().join("tresor/servers"))
 }
 
 /// How a call ended.

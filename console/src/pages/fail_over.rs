@@ -49,7 +49,11 @@ struct Page {
 
 /// Whether a store can get what is new.
 fn takes(store: &v1::Store) -> bool {
-    store.away_since.is_empty() && !matches!(store.state.as_str(), "drained" | "being deleted" | "taken over")
+    store.away_since.is_empty()
+        && !matches!(
+            store.state.as_str(),
+            "drained" | "being deleted" | "taken over" | "lost"
+        )
 }
 
 /// Each store but the main one. Those of another region go together, as it is when a region is lost.

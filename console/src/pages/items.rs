@@ -59,6 +59,7 @@ pub(super) fn fields_of(request: &v1::ListItemsRequest) -> [(&'static str, &str)
 pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(Standing, u64)> {
     let all = [
         (Standing::Ok, counts.ok),
+        (Standing::Damaged, counts.damaged),
         (Standing::Failing, counts.failing),
         (Standing::Late, counts.late),
         (Standing::Never, counts.never),

@@ -53,6 +53,8 @@ struct Need {
     what: String,
     why: String,
     actions: Vec<Action>,
+    /// The vault whose damaged items this person may back up now; may be empty.
+    back_up_in: String,
     command: String,
 }
 
@@ -100,8 +102,8 @@ struct Page {
     policy_why: Option<String>,
 }
 
-fn answer(counts: &v1::ItemCounts) -> Option<Answer> {
-    let all = counts.ok + counts.no_schedule + not_safe(counts);
+/// The cluster's verdict, with some words about the other items. None: nothing is protected, and nothing is wrong.
+fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<Answer> {
     let unscheduled = match counts.no_schedule {
         0 => String::new(),
         1 => String::from(" 1 item has no policy, so it is backed up only when somebody asks."),
@@ -110,43 +112,57 @@ fn answer(counts: &v1::ItemCounts) -> Option<Answer> {
             many(some, "item")
         ),
     };
-    let answer = match (not_safe(counts), all) {
-        (_, 0) => return None,
-        (0, _) if counts.ok == 0 => Answer {
-            icon: "late",
-            tone: "warn",
-            title: String::from("Nothing is backed up by itself"),
-            text: unscheduled.trim_start().to_owned(),
-        },
-        (0, all) => Answer {
-            icon: "ok",
-            tone: "good",
-            title: match all {
-                1 => String::from("Your item is safe"),
-                all => format!("All {} are safe", many(all, "item")),
-            },
-            text: format!("Each policy has its newest recovery points.{unscheduled}"),
-        },
-        (some, all) => Answer {
-            icon: "failing",
-            tone: "bad",
-            title: format!(
-                "{} of {} {} not safe",
-                count(some),
-                many(all, "item"),
-                if some == 1 { "is" } else { "are" }
+    let mut title = verdict.summary.clone();
+    if let Some(first) = title.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    let (icon, tone, text) = match (verdict.state.as_str(), counts.ok) {
+        ("safe", 0) if counts.no_schedule == 0 => return None,
+        ("safe", 0) => {
+            title = String::from("Nothing is backed up by itself");
+            ("late", "warn", String::new())
+        }
+        ("safe", _) => (
+            "ok",
+            "good",
+            String::from("Each policy has its newest recovery points."),
+        ),
+        (_, 0) => ("failing", "bad", String::new()),
+        (_, 1) => (
+            "failing",
+            "bad",
+            String::from("1 item has a recovery point as new as its policy asks for."),
+        ),
+        (_, ok) => (
+            "failing",
+            "bad",
+            format!(
+                "{} have a recovery point as new as their policies ask for.",
+                many(ok, "item")
             ),
-            text: match counts.ok {
-                0 => unscheduled.trim_start().to_owned(),
-                1 => format!("1 other has a recovery point as new as its policy asks for.{unscheduled}"),
-                ok => format!(
-                    "{} others have a recovery point as new as their policies ask for.{unscheduled}",
-                    count(ok)
-                ),
-            },
-        },
+        ),
     };
-    Some(answer)
+    Some(Answer {
+        icon,
+        tone,
+        title,
+        text: format!("{text}{unscheduled}").trim_start().to_owned(),
+    })
+}
+
+/// What the counts alone say, for coordinators of an earlier version, which give no verdict.
+fn by_counts(counts: &v1::ItemCounts) -> v1::Verdict {
+    let (state, summary) = match (not_safe(counts), counts.ok + counts.no_schedule + not_safe(counts)) {
+        (0, 1) => ("safe", String::from("your item is safe")),
+        (0, all) => ("safe", format!("all {} are safe", many(all, "item"))),
+        (1, all) => ("not safe", format!("1 of {} is not safe", many(all, "item"))),
+        (some, all) => (
+            "not safe",
+            format!("{} of {} are not safe", count(some), many(all, "item")),
+        ),
+    };
+    let state = state.to_owned();
+    v1::Verdict { state, summary }
 }
 
 fn actions(cause: &v1::Cause, who: &Who) -> Vec<Action> {
@@ -177,7 +193,7 @@ fn actions(cause: &v1::Cause, who: &Who) -> Vec<Action> {
             add(String::from("Restore them elsewhere…"), there, who.may("StartRestore"));
         }
         "limit" => add(String::from("See the limits"), String::from("/cluster#limits"), None),
-        "store" | "vault" if !name.is_empty() => {
+        "store" | "vault" | "damage" if !name.is_empty() => {
             add(format!("Open vault {name}"), url("/vault", &[("name", name)]), None);
         }
         "host" | "cluster" => add(String::from("See the cluster"), String::from("/cluster"), None),
@@ -197,6 +213,10 @@ fn need(cause: &v1::Cause, frame: &Frame) -> Need {
         what: frame.clock.sentence(&cause.what),
         why: frame.clock.sentence(&cause.why),
         actions: actions(cause, &frame.who),
+        back_up_in: match cause.kind == "damage" && cause.items > 0 && frame.who.may("StartBackup").is_none() {
+            true => cause.name.clone(),
+            false => String::new(),
+        },
         command: cause.hint.clone(),
     }
 }
@@ -291,7 +311,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         progress: progress(job, ask.now),
     });
     page(&Page {
-        answer: answer(&counts),
+        answer: answer(&status.verdict.unwrap_or_else(|| by_counts(&counts)), &counts),
         share: draw::share(&protected),
         states: states
             .iter()
@@ -322,6 +342,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         proofs: proofs.into_iter().flatten().collect(),
         kit: match vaults.vaults.as_slice() {
             [] => String::new(),
+            _ if ask.frame.home.is_none() => String::from("tresor cluster confirm-key"),
             [first, ..] => format!("tresor vault recovery-kit {}", shell::word(&first.name)),
         },
         vaults: vaults.vaults.into_iter().map(vault_row).collect(),

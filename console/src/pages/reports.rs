@@ -138,6 +138,17 @@ async fn each_job(ask: &Ask, head: &mut Head, mut take: impl FnMut(v1::Job)) -> 
 
 async fn of_protection(ask: &Ask, head: &mut Head) -> Result<Report, Trouble> {
     let mut fold = protection::Fold::new(head.window, ask.now);
+    let vaults = v1::ListVaultsRequest {
+        page_size: ROWS,
+        ..v1::ListVaultsRequest::default()
+    };
+    each!(
+        ask,
+        list_vaults(vaults).vaults,
+        |vault| if head.vault.as_ref().is_none_or(|name| *name == vault.name) {
+            fold.vault(&vault);
+        }
+    );
     each!(ask, list_items(items_of(head)).items, |item| fold.item(item));
     let points = v1::ListPointsRequest {
         page_size: ROWS,

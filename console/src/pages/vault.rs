@@ -67,6 +67,8 @@ struct Page {
     copy: String,
     copy_command: String,
     kit: String,
+    /// Stores that keep old versions; may be empty.
+    versioned: String,
     levels: Vec<(&'static str, &'static str)>,
     verify_why: Option<String>,
     sweep_why: Option<String>,
@@ -174,7 +176,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let name = ask.fields.get("name").to_owned();
     let vault = ask.api.get_vault(v1::GetVaultRequest { name }).await?;
     let clock = &ask.frame.clock;
-    let copy = copy(&vault);
+    let (copy, sign) = (copy(&vault), super::vaults::sign_of_vault(&vault));
     let has_several = vault.stores.len() > 1;
     let has_others = vault.stores.iter().any(|store| store.away_since.is_empty());
     let turning = vault
@@ -192,15 +194,22 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     if !vault.catalogue_at.is_empty() {
         facts.push(("Catalogue", clock.ago(&vault.catalogue_at)));
     }
+    if let Some(verdict) = vault.verdict {
+        facts.push(("Data", verdict.summary));
+        facts.push((
+            "Verified",
+            match vault.verified_at.as_str() {
+                "" => String::from("not yet"),
+                at => clock.ago(at),
+            },
+        ));
+    }
     if vault.least > 1 {
         facts.push(("Copies", format!("a point counts when it is in {} stores", vault.least)));
     }
     facts.retain(|(_, value)| !value.is_empty());
     page(&Page {
-        sign: match vault.state.as_str() {
-            "ready" => Sign::good("ready"),
-            state => Sign::warn(state),
-        },
+        sign,
         items_url: url("/items", &[("vault", &vault.name)]),
         stores: vault
             .stores
@@ -221,7 +230,16 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         facts,
         copy,
         copy_command: format!("tresor vault store add {} URL", shell::word(&vault.name)),
-        kit: format!("tresor vault recovery-kit {}", shell::word(&vault.name)),
+        kit: match ask.frame.home {
+            Some(_) => format!("tresor vault recovery-kit {}", shell::word(&vault.name)),
+            None => String::from("tresor cluster confirm-key"),
+        },
+        versioned: vault
+            .versioned
+            .iter()
+            .map(|url| human::url(url))
+            .collect::<Vec<_>>()
+            .join(", "),
         levels: LEVELS.to_vec(),
         verify_why: ask.frame.who.may("StartVerify"),
         sweep_why: ask.frame.who.may("SweepVault"),
@@ -321,6 +339,7 @@ mod tests {
                 copy: name.to_owned(),
                 copy_command: name.to_owned(),
                 kit: name.to_owned(),
+                versioned: name.to_owned(),
                 levels: LEVELS.to_vec(),
                 verify_why: None,
                 sweep_why: None,

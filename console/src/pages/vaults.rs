@@ -47,7 +47,8 @@ impl Sign {
 pub(super) fn sign_of(store: &v1::Store) -> Sign {
     match store.state.as_str() {
         _ if !store.away_since.is_empty() => Sign::bad("does not answer"),
-        "taken over" => Sign::bad("taken over"),
+        "away" => Sign::bad("does not answer"),
+        state @ ("taken over" | "lost") => Sign::bad(state),
         _ if !store.error.is_empty() => Sign::bad("cannot be filled"),
         "whole" if store.behind_points > 0 => {
             let bytes = match store.behind_bytes {
@@ -89,7 +90,20 @@ struct Page {
     next: String,
 }
 
+/// How a vault stands: by its verdict first.
+pub(super) fn sign_of_vault(vault: &v1::Vault) -> Sign {
+    match (
+        vault.verdict.as_ref().filter(|verdict| verdict.state != "safe"),
+        vault.state.as_str(),
+    ) {
+        (Some(verdict), _) => Sign::bad(&verdict.state),
+        (None, "ready") => Sign::good("ready"),
+        (None, state) => Sign::warn(state),
+    }
+}
+
 pub(super) fn row(vault: v1::Vault) -> Row {
+    let sign = sign_of_vault(&vault);
     let sweep = vault.sweep.unwrap_or_default();
     let stores: Vec<(String, Option<Sign>)> = match vault.stores.as_slice() {
         [] => vec![(human::url(&vault.url), None)],
@@ -101,10 +115,7 @@ pub(super) fn row(vault: v1::Vault) -> Row {
     Row {
         url: url("/vault", &[("name", &vault.name)]),
         name: vault.name,
-        sign: match vault.state.as_str() {
-            "ready" => Sign::good("ready"),
-            state => Sign::warn(state),
-        },
+        sign,
         stored: match sweep.stored {
             0 => format!("{} written", human::size(vault.bytes_stored)),
             stored => human::size(stored),

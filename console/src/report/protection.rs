@@ -15,7 +15,8 @@ use super::{Head, percent};
 mod layout;
 
 /// States of items, as `tresor status` and the metrics have them: what is worst first, with the class of its bar.
-const STATES: [(&str, &str, Tone); 6] = [
+const STATES: [(&str, &str, Tone); 7] = [
+    ("damaged", "ink", Tone::Bad),
     ("failing", "bad", Tone::Bad),
     ("never", "four", Tone::Bad),
     ("late", "warn", Tone::Warn),
@@ -96,6 +97,7 @@ struct Totals {
     items: u64,
     protected: u64,
     ok: u64,
+    damaged: u64,
     late: u64,
     failing: u64,
     never: u64,
@@ -135,6 +137,8 @@ pub struct Protection {
     items_without_rpo: u64,
     /// Vaults that could not be read: what is in them is nowhere here.
     vaults_unread: Vec<String>,
+    /// The verdicts on vaults that are not safe, each after its name.
+    vaults_unsafe: Vec<String>,
     /// What is worst first, then by name.
     items: Vec<ItemRow>,
 }
@@ -162,6 +166,7 @@ pub struct Fold {
     items: BTreeMap<String, Known>,
     days: Vec<Outcomes>,
     vaults_unread: Vec<String>,
+    vaults_unsafe: Vec<String>,
 }
 
 impl Known {
@@ -200,7 +205,15 @@ impl Fold {
             now,
             items: BTreeMap::new(),
             vaults_unread: Vec::new(),
+            vaults_unsafe: Vec::new(),
         }
+    }
+
+    /// Takes the cluster's verdict on a vault.
+    pub fn vault(&mut self, vault: &v1::Vault) {
+        let verdict = vault.verdict.as_ref().filter(|verdict| verdict.state != "safe");
+        self.vaults_unsafe
+            .extend(verdict.map(|verdict| format!("in vault {}, {}", vault.name, verdict.summary)));
     }
 
     /// A vault that could not be read.
@@ -300,6 +313,7 @@ impl Fold {
                 .filter(|item| item.is_protected() && item.rpo_seconds.is_none())
                 .count() as u64,
             vaults_unread: self.vaults_unread,
+            vaults_unsafe: self.vaults_unsafe,
             items,
             head,
         }
@@ -311,7 +325,11 @@ impl Protection {
     /// item says nothing good: a filter may be mistyped.
     pub fn is_well(&self) -> bool {
         let totals = &self.totals;
-        self.vaults_unread.is_empty() && totals.protected > 0 && totals.ok == totals.protected && totals.harmed == 0
+        self.vaults_unread.is_empty()
+            && self.vaults_unsafe.is_empty()
+            && totals.protected > 0
+            && totals.ok == totals.protected
+            && totals.harmed == 0
     }
 }
 
@@ -376,6 +394,7 @@ fn totals(items: &[ItemRow]) -> Totals {
         items: items.len() as u64,
         protected: items.len() as u64 - unprotected,
         ok: in_state("ok"),
+        damaged: in_state("damaged"),
         late: in_state("late"),
         failing: in_state("failing"),
         never: in_state("never"),

@@ -5,6 +5,7 @@
 //!
 //! No safety rests on a time here.
 
+use tresor_proto::damage::Damage;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::level::Level;
@@ -13,9 +14,9 @@ use super::pass::DUE_MAX;
 use super::presence::Presence;
 use super::skills::{self, Skills};
 use crate::state::State;
-use crate::state::command::{Command, JobSpec, StoreChange, StoreTask, Work};
+use crate::state::command::{Command, Fault, JobSpec, StoreChange, StoreTask, Work};
 use crate::state::entry::Time;
-use crate::state::rows::VaultState;
+use crate::state::rows::{Job, JobState, VaultState};
 use crate::state::stores::{Standing, Store, Stores};
 
 const MINUTE: i64 = 60 * 1000;
@@ -93,6 +94,38 @@ pub(crate) fn needs_person(store: &Store, presence: &Presence) -> bool {
     })
 }
 
+/// The newest check of a store that has ended within [`MEND`] and since the store counts, with its age in milliseconds.
+pub(crate) fn last_check(state: &State, vault: VaultId, number: u16, now: Time) -> Option<(&Job, i64)> {
+    let since = state.stores().get(&vault)?.stores.get(&number)?.stands_since();
+    let work = Work::Store {
+        store: number,
+        task: StoreTask::Check,
+    };
+    let ended = state.ended_since(now.plus(-MEND)).filter(|(_, id)| id.0 > since);
+    let ended = ended.filter_map(|(at, id)| Some((state.jobs().get(&id)?, now.since(at))));
+    ended
+        .filter(|(job, _)| job.spec.vault == vault && job.spec.work == work)
+        .last()
+}
+
+/// Whether copies to a store fail, and it has said nothing since. Why they fail does not matter: backups fail there, too, if somebody has deleted the bucket or taken
+/// the permission away.
+pub(crate) fn is_unanswered(state: &State, store: &Store) -> bool {
+    let Some(failing) = &store.failing else { return false };
+    let kind = failing.newest.failure.kind;
+    if matches!(
+        kind,
+        failure::Kind::Fenced | failure::Kind::Cancelled | failure::Kind::Full
+    ) {
+        // Such a store answers, or nobody has asked it.
+        return false;
+    }
+    // Some jobs fail after the store has answered, and are tried again only an hour later.
+    let job = state.jobs().get(&failing.newest.job);
+    let failed = job.and_then(|job| job.attempts.iter().rfind(|attempt| attempt.ended.is_some()));
+    failed.is_none_or(|failed| store.heard.is_none_or(|heard| heard < failed.started))
+}
+
 /// One vault, as it is now.
 #[derive(Clone, Copy)]
 struct Look<'s> {
@@ -158,25 +191,15 @@ impl Look<'_> {
         })
     }
 
-    /// Whether copies to a store have failed for a while, and it has said nothing since. Why they fail does not matter: backups fail there, too, if somebody has deleted
-    /// the bucket or taken the permission away.
+    /// Whether a store has not answered copy jobs for a while.
     ///
     /// Between the commands of a home nobody asks a store. So there one attempt is enough.
     fn is_silent(self, store: &Store) -> bool {
-        let Some(failing) = &store.failing else { return false };
-        let kind = failing.newest.failure.kind;
-        if matches!(
-            kind,
-            failure::Kind::Fenced | failure::Kind::Cancelled | failure::Kind::Full
-        ) {
-            // Such a store answers, or nobody has asked it.
-            return false;
-        }
-        // Some jobs fail after the store has answered, and are tried again only an hour later.
-        let job = self.state.jobs().get(&failing.newest.job);
-        let failed = job.and_then(|job| job.attempts.iter().rfind(|attempt| attempt.ended.is_some()));
-        let has_answered = failed.is_some_and(|failed| store.heard.is_some_and(|heard| heard >= failed.started));
-        !has_answered && (self.presence.is_of_one_command() || self.now.since(failing.since) >= AWAY)
+        let is_long = store
+            .failing
+            .as_ref()
+            .is_some_and(|failing| self.now.since(failing.since) >= AWAY);
+        is_unanswered(self.state, store) && (self.presence.is_of_one_command() || is_long)
     }
 
     /// A store takes the place of another one: first its role, and then the other one goes.
@@ -191,13 +214,38 @@ impl Look<'_> {
             });
         }
         // A store whose data are being deleted leaves when they are gone. This entry would end the deletion.
-        let can_go = replaced.stays() && self.state.check_removal(self.vault, old, false).is_ok();
-        can_go.then_some(Command::RemoveStore {
-            vault: self.vault,
-            store: old,
-            deletes: false,
-            is_lost: false,
-        })
+        let check_removal = |is_checked| self.state.check_removal_with(self.vault, old, false, is_checked);
+        let is_new = |other| other == number;
+        let is_checking = self
+            .state
+            .open_store_job(self.vault, number, StoreTask::Check)
+            .is_some();
+        if !replaced.stays() || is_checking || check_removal(&is_new).is_err() {
+            return None;
+        }
+        // ◆ The new store may have lost something since it was filled.
+        let work = Work::Store {
+            store: number,
+            task: StoreTask::Check,
+        };
+        match last_check(self.state, self.vault, number, self.now) {
+            Some((job, _)) if job.findings > 0 => Some(Command::DoubtStore {
+                vault: self.vault,
+                store: number,
+                why: String::from("a check found that it cannot restore all points"),
+                damage: Damage::default(),
+            }),
+            Some((job, age)) if matches!(job.state, JobState::Done { .. }) && age < MINUTE => {
+                Some(Command::RemoveStore {
+                    vault: self.vault,
+                    store: old,
+                    deletes: false,
+                    is_lost: false,
+                })
+            }
+            Some((job, _)) if job.state == JobState::Failed => None,
+            _ => Some(Command::Enqueue(JobSpec::at_once(self.vault, work, self.now))),
+        }
     }
 
     /// The job that brings what a store lacks, or deletes all of it.
@@ -210,9 +258,16 @@ impl Look<'_> {
         if is_open || store.stays() && !self.needs_copy(number, store) {
             return None;
         }
+        let full = store.failing.as_ref().map(|failing| &failing.newest);
+        let not_before = match full.filter(|failed| failed.failure.kind == failure::Kind::Full) {
+            // No job waits meanwhile, so that a newer list makes room at once.
+            Some(failed) if failed.job.0 > self.named_list() && self.now.since(failed.time) < MEND => return None,
+            Some(_) => self.now,
+            None => self.after_failure(store),
+        };
         let work = Work::Store { store: number, task };
         Some(Command::Enqueue(JobSpec {
-            not_before: self.after_failure(store),
+            not_before,
             ..JobSpec::at_once(self.vault, work, self.now)
         }))
     }
@@ -271,6 +326,16 @@ impl Look<'_> {
             || store.failing.is_some()
             || !store.damage.is_empty() && self.silent_for(store) >= MEND
             || self.is_suspect(number, store)
+            || self.has_fault(number)
+    }
+
+    /// Whether a copy job has to look into what the claims of a store have shown. It fills an emptied bucket again. Between commands nobody else reads the claims.
+    fn has_fault(self, number: u16) -> bool {
+        let fault = self
+            .state
+            .condition(self.vault, number)
+            .and_then(|known| known.fault.as_ref());
+        fault.is_some_and(|(fault, ..)| *fault == Fault::Lost || self.presence.is_of_one_command())
     }
 
     /// The newest list of packs that a catalogue names, by the entry that counted it; 0: none. ◆ Nothing is deleted by another one, since whoever takes the vault over

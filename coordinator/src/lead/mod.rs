@@ -15,6 +15,7 @@
 //! - `forming`: whether backups wait for that;
 //! - [`sweeps`]: when cycles free the space of vaults, and which jobs they have;
 //! - [`copies`]: what vaults with several stores need;
+//! - `checks`: when the claims and the objects of stores are looked at;
 //! - `hosts`: where items were that jobs will not tell any more;
 //! - [`skills`]: what everybody has to know before the cluster begins with it;
 //! - `rooms`: how full stores are;
@@ -27,6 +28,7 @@
 
 pub(crate) mod apart;
 pub(crate) mod certificates;
+pub(crate) mod checks;
 pub mod copies;
 pub(crate) mod forming;
 pub(crate) mod hosts;

@@ -117,6 +117,8 @@ pub struct Presence {
     pub(crate) moments: Moments,
     /// How full stores are.
     pub(crate) rooms: Rooms,
+    /// When stores were looked at.
+    pub(crate) checks: super::checks::Checks,
     /// Disks that restores in place have not finished.
     pub(crate) unfinished: Unfinished,
     /// What each worker knows, and in which life it said so.

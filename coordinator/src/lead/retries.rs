@@ -34,8 +34,23 @@ pub(crate) fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time
     if matches!(row.spec.work, Work::Keys { .. }) {
         return None;
     }
+    // Somebody waits for a check, and asks again. A cycle in a full store has deleted what it can, and has to end before another one can find more.
+    let is_check = matches!(
+        row.spec.work,
+        Work::Store {
+            task: StoreTask::Check,
+            ..
+        }
+    ) && kind != failure::Kind::Lost;
+    if is_check || matches!(row.spec.work, Work::Sweep { .. }) && kind == failure::Kind::Full {
+        return None;
+    }
     let made = match row.spec.work {
         // A store is filled, or emptied, for as long as that takes.
+        // A full one gets a new job, as soon as a list lets something go.
+        Work::Store {
+            task: StoreTask::Copy, ..
+        } if kind == failure::Kind::Full => return None,
         Work::Store {
             task: StoreTask::Copy | StoreTask::Empty,
             ..

@@ -38,6 +38,8 @@ const POINTS_TO_MERGE: u64 = 32;
 /// How long indexes have to read a list before it counts, milliseconds. One that has not read it answers sessions that open later with nothing, and these
 /// store again what is there.
 const TIME_TO_READ: i64 = 5000;
+/// The time between two attempts to delete in a store that stays full, milliseconds.
+const FULL_PAUSE: i64 = 60 * 1000;
 /// Marks for each worker: so one that is slow delays the others little.
 const MARKS_A_WORKER: u32 = 4;
 const MARKS_MAX: u32 = 64;
@@ -107,6 +109,9 @@ fn go_on(
     if row.is_paused && cycle.spec.kind != SweepKind::Dry {
         return Vec::new();
     }
+    if let (Err(fence), false) = (state.check_not_fenced(vault), cycle.has_counted) {
+        return end(&fence.to_string());
+    }
     if cycle.is_void {
         // Whoever reads the names may still find points. If the cycle began anew before that, the next one would be void, too.
         let reads = [SweepPart::Alone, SweepPart::Names].into_iter().any(|part| {
@@ -135,6 +140,17 @@ fn go_on(
     // ◆ What counts is deleted, however often that fails: the next cycle needs all objects of `moved/`. Somebody who cancels a part wants a pause, but a
     // command cancels only what an earlier one has left.
     let waits = |failed: &&FailedAt| !is_cancelled(failed) || !presence.is_of_one_command();
+    if let Some(failed) = failed.filter(|failed| failed.failure.kind == failure::Kind::Full) {
+        // No job waits meanwhile, so that points which somebody gives up make room at once.
+        let has_more = state
+            .given_up()
+            .values()
+            .any(|point| point.vault == vault && point.at > failed.time);
+        if !has_more && now.since(failed.time) < FULL_PAUSE {
+            return Vec::new();
+        }
+    }
+    let failed = failed.filter(|failed| failed.failure.kind != failure::Kind::Full);
     let not_before = failed
         .filter(waits)
         .map_or(now, |failed| now.max(failed.time.plus(HOUR)));
@@ -173,7 +189,7 @@ fn priority(spec: &SweepSpec) -> i32 {
 /// Whether a cycle begins by itself in a vault where none runs.
 fn is_due(state: &State, presence: &Presence, (id, row): (VaultId, &Sweep), (now, now_ms): (Time, u64)) -> bool {
     // While nothing expires, nothing is deleted either: a person may find that a point has to be held.
-    if row.is_paused || state.marks().expiry_stopped.is_some() {
+    if row.is_paused || state.marks().expiry_stopped.is_some() || state.check_not_fenced(id).is_err() {
         return false;
     }
     let is_short = presence.rooms.is_short(id, refusals_since(row, (now, now_ms)));
@@ -237,9 +253,10 @@ pub(crate) fn spec(
     let nothing = Sweep::default();
     let row = state.sweeps().get(&vault).unwrap_or(&nothing);
     let stored = row.list.as_ref().map_or(0, |list| list.said.stored);
-    let is_urgent = kind != SweepKind::Dry && presence.rooms.is_full(vault, refusals_since(row, (now, now_ms)));
+    let is_full = presence.rooms.is_full(vault, refusals_since(row, (now, now_ms)));
+    let is_urgent = kind != SweepKind::Dry && is_full;
     // Several workers tell each other by papers in the store, and a full one has no room for them.
-    let is_shared = workers > 1 && !is_urgent;
+    let is_shared = workers > 1 && !is_full;
     SweepSpec {
         kind,
         marks: if is_shared {

@@ -435,6 +435,7 @@ impl<T: Tables> Driver<T> {
                     commands.extend(pass::due_backups(state, plans, at));
                     commands.extend(pass::due_groups(state, presence, plans, at, now.ms));
                     commands.extend(moves.due(state, presence, at, now.ms));
+                    commands.extend(crate::lead::checks::due(state, presence, at));
                     let lacks_owners = moves.lacks_owners(state, presence, now.ms);
                     presence.note_owners(lacks_owners, now.ms);
                 }

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use tresor_vocabulary::ids::{ItemId, VaultId};
 
-use super::text::{RESTORES_FAILED, VERIFIES_FAILED};
+use super::outages::{self, Outages};
+use super::text::{OUTAGES, RESTORES_FAILED, VERIFIES_FAILED};
 use crate::lead::plans::Plans;
 use crate::schedule::{Calendar, CalendarError, Compiled, Schedule};
 use crate::state::channels::{
@@ -21,7 +22,8 @@ use crate::state::rows::{FailedAt, Item, JobState, Vault};
 use crate::state::{BATCH_MAX, State};
 use crate::store::ENTRY_BYTES_MAX;
 use crate::view::convert::item_of;
-use crate::view::standing::{Board, ItemState};
+use crate::view::standing::{Board, ItemState, count};
+use crate::view::verdict::{self, verdict};
 
 /// How long the first of several things waits for others, milliseconds.
 pub(crate) const GROUP_MS: i64 = 60 * 1000;
@@ -88,7 +90,8 @@ impl Digests {
 struct Found {
     /// Since when: from then on others are waited for.
     since: Time,
-    vault: VaultId,
+    /// None: it concerns all vaults.
+    vault: Option<VaultId>,
     note: Note,
     told: Vec<(ToldOf, Option<Told>)>,
     /// As what a message counts it: only jobs that are no backups.
@@ -97,10 +100,10 @@ struct Found {
 
 impl Found {
     /// Of what is so since the time of its note.
-    fn new(vault: VaultId, note: Note, told: Vec<(ToldOf, Option<Told>)>) -> Self {
+    fn new(vault: impl Into<Option<VaultId>>, note: Note, told: Vec<(ToldOf, Option<Told>)>) -> Self {
         Self {
             since: note.since,
-            vault,
+            vault: vault.into(),
             note,
             told,
             counted: None,
@@ -116,10 +119,16 @@ impl Found {
     }
 }
 
-/// What is to be told now, if anything. `now` is the cluster's clock.
+/// What is to be told now, if anything. `now` is the cluster's clock. Without `outages`, nothing is said of workers, coordinators and stores.
 ///
 /// Cost: a look at every item, as of a report, and at every job that ended within a day.
-pub(crate) fn due(state: &State, plans: &Plans, digests: &Digests, now: Time) -> Option<Telling> {
+pub(crate) fn due(
+    state: &State,
+    plans: &Plans,
+    digests: &Digests,
+    outages: Option<&Outages>,
+    now: Time,
+) -> Option<Telling> {
     if state.channels().is_empty() {
         return None;
     }
@@ -132,6 +141,9 @@ pub(crate) fn due(state: &State, plans: &Plans, digests: &Digests, now: Time) ->
         look_at_item(state, &board, *id, item, now, &mut take);
     }
     let mut told = gone(state);
+    if let Some(outages) = outages {
+        told.extend(look_at_outages(state, outages, now, &mut take));
+    }
     for (id, vault) in state.vaults().iter() {
         told.extend(look_at_vault(state, *id, vault, now, &mut take));
     }
@@ -210,9 +222,42 @@ fn gone(state: &State) -> Vec<(ToldOf, Option<Told>)> {
     let gone = told.filter(|of| match of {
         ToldOf::Failing(id) | ToldOf::Late(id) => !is_protected(id),
         ToldOf::Finding(id) => !state.vaults().contains(id),
-        ToldOf::Cause(_) | ToldOf::Newest => false,
+        _ => false,
     });
     gone.take(GONE_MAX).map(|of| (of, None)).collect()
+}
+
+/// Reports each outage once, and its end. Returns what is to be forgotten without a message.
+fn look_at_outages(
+    state: &State,
+    outages: &Outages,
+    now: Time,
+    take: &mut impl FnMut(Cause, Found),
+) -> Vec<(ToldOf, Option<Told>)> {
+    let vault_of = |of: ToldOf| match of {
+        ToldOf::Store(vault, _) => Some(vault),
+        _ => None,
+    };
+    for (of, note) in outages.0.iter().filter(|(of, _)| !state.told().contains(of)) {
+        // Other failures do not hurry it: a new leader has not heard of anybody yet.
+        if now.since(note.since) >= GROUP_MS {
+            let found = Found::new(vault_of(*of), note.clone(), vec![(*of, Some(Told::new(now, 0, 0)))]);
+            let counted = Some(OUTAGES);
+            take(Cause::Failure, Found { counted, ..found });
+        }
+    }
+    let mut gone = Vec::new();
+    let told = state.told().range(ToldOf::Newest..);
+    for (of, told) in told.filter(|(of, _)| of.is_outage() && !outages.0.contains_key(of)) {
+        match outages::ended(state, *of, told.at) {
+            Some(note) => take(
+                Cause::Recovery,
+                Found::new(vault_of(*of), note, vec![(*of, None)]).at_once(),
+            ),
+            None => gone.push((*of, None)),
+        }
+    }
+    gone
 }
 
 /// Restores and verifies that failed for good. Nothing is remembered of each; every moment is looked at once: from a minute before the last message of
@@ -310,7 +355,7 @@ fn look_at_item(
     }
     // An item that still fails, or is still late after a failure, is not protected again.
     let is_well = item.failures == 0 && late_since.is_none();
-    if !is_well || ended.is_empty() {
+    if !is_well || ended.is_empty() || board.item(state, id, item).is(ItemState::Damaged) {
         return;
     }
     let since = told_failing.into_iter().chain(told_late).map(|told| told.at).min();
@@ -443,7 +488,9 @@ fn message(cause: Cause, channel: &ChannelSpec, things: &[Found], now: Time) -> 
     if !channel.on.contains(&cause) {
         return None;
     }
-    let things = things.iter().filter(|thing| is_for(channel, thing.vault));
+    let things = things
+        .iter()
+        .filter(|thing| thing.vault.is_none_or(|vault| is_for(channel, vault)));
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for word in things.clone().filter_map(|thing| thing.counted) {
         *counts.entry(word).or_default() += 1;
@@ -467,6 +514,7 @@ fn message(cause: Cause, channel: &ChannelSpec, things: &[Found], now: Time) -> 
 fn digest(state: &State, board: &Board<'_>, channel: &Channel, at: Time, now: Time) -> Message {
     let spec = &channel.spec;
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut by_state = tresor_proto::v1::ItemCounts::default();
     let mut wrong: Vec<Note> = Vec::new();
     let mut more = 0;
     for (_, id) in state.items_by_name_from("", ItemId([0; 16])) {
@@ -477,6 +525,7 @@ fn digest(state: &State, board: &Board<'_>, channel: &Channel, at: Time, now: Ti
             continue;
         }
         let standing = board.item(state, id, item);
+        count(&mut by_state, standing.state, 1);
         *counts.entry("protected").or_default() += 1;
         for (word, is_so) in [
             ("ok", standing.is(ItemState::Ok)),
@@ -530,7 +579,13 @@ fn digest(state: &State, board: &Board<'_>, channel: &Channel, at: Time, now: Ti
         ("bytes stored", stored),
         ("points harmed", harmed),
     ];
-    let counts = of_items.into_iter().chain(of_jobs);
+    // The verdict is a count, too: coordinators of earlier versions know no other field.
+    let vaults = state.vaults().iter().map(|(id, _)| *id).filter(|id| is_for(spec, *id));
+    let state = verdict(state, vaults, &by_state).state;
+    let of_verdict = [(verdict::NOT_SAFE, 1), (verdict::DAMAGED, 1)]
+        .into_iter()
+        .filter(|(word, _)| *word == state);
+    let counts = of_items.into_iter().chain(of_jobs).chain(of_verdict);
     Message {
         cause: Cause::Digest,
         at: now,

@@ -11,6 +11,7 @@
 
 pub(crate) mod decide;
 pub(crate) mod mail;
+pub(crate) mod outages;
 pub(crate) mod secret;
 pub(crate) mod send;
 pub(crate) mod task;

@@ -2,7 +2,7 @@
 //! waits only for receivers. Each channel sends one message at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
@@ -10,16 +10,19 @@ use tokio_util::sync::CancellationToken;
 use tresor_vocabulary::ids::hex;
 
 use super::decide::{Digests, due};
+use super::outages::Outages;
 use super::secret::Secret;
 use super::send::{self, Letter, NotTaken};
 use super::text::{self, Letterhead};
 use crate::clocks::Clock;
 use crate::lead::plans::Plans;
+use crate::lead::presence::Presence;
 use crate::node::{Handle, NodeError};
 use crate::security::ClusterKey;
 use crate::state::State;
 use crate::state::channels::{Channel, Parcel, SendOutcome};
 use crate::state::command::Command;
+use crate::state::conditions::CONDITIONS_FORM;
 use crate::state::entry::{Actor, Time};
 
 const EVERY: Duration = Duration::from_secs(5);
@@ -121,6 +124,8 @@ pub(crate) struct Teller {
     means: Means,
     plans: Plans,
     digests: Digests,
+    outages: Outages,
+    presence: Arc<Mutex<Presence>>,
     under_way: BTreeSet<String>,
     /// How often messages that wait were refused. The next leader counts anew, and so gives them another chance.
     refused: BTreeMap<u64, u32>,
@@ -129,11 +134,18 @@ pub(crate) struct Teller {
 
 impl Teller {
     /// Tells what the state of a node says; `key` opens the secrets of channels.
-    pub(crate) fn new(handle: Handle, clock: Arc<dyn Clock>, key: Arc<ClusterKey>) -> Self {
+    pub(crate) fn new(
+        handle: Handle,
+        clock: Arc<dyn Clock>,
+        key: Arc<ClusterKey>,
+        presence: Arc<Mutex<Presence>>,
+    ) -> Self {
         Self {
             means: Means { handle, clock, key },
             plans: Plans::default(),
             digests: Digests::default(),
+            outages: Outages::default(),
+            presence,
             under_way: BTreeSet::new(),
             refused: BTreeMap::new(),
             attempts: JoinSet::new(),
@@ -150,6 +162,8 @@ impl Teller {
                     pause = EVERY;
                     if leads {
                         pause = EVERY.max(self.look().await * SHARE);
+                    } else {
+                        self.outages = Outages::default();
                     }
                 }
                 Some(attempt) = self.attempts.join_next() => {
@@ -174,6 +188,7 @@ impl Teller {
             return Duration::ZERO;
         }
         let (mut plans, mut digests) = (std::mem::take(&mut self.plans), std::mem::take(&mut self.digests));
+        let outages = self.find_outages().await;
         let means = self.means.clone();
         let decided = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
@@ -181,7 +196,7 @@ impl Teller {
                 plans.refresh(state);
                 digests.refresh(state);
                 // While a person is asked about the clock, believe only the stamps. No item is late because a clock stepped.
-                due(state, &plans, &digests, means.clock.now(state))
+                due(state, &plans, &digests, outages.as_ref(), means.clock.now(state))
             });
             (telling, plans, digests, began.elapsed())
         });
@@ -205,6 +220,24 @@ impl Teller {
         }
         self.begin();
         held
+    }
+
+    /// None while the log cannot have a message about them, because a coordinator has an older version.
+    async fn find_outages(&mut self) -> Option<Outages> {
+        let Means { handle, clock, .. } = &self.means;
+        let standing = handle.standing().await.ok()?;
+        let silent = standing
+            .members
+            .iter()
+            .filter(|known| !known.reachable && known.member != handle.me());
+        let silent: Vec<_> = silent.map(|known| known.member).collect();
+        let presence = self.presence.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let has_form = handle.read(|state| {
+            self.outages
+                .refresh(state, &presence, &silent, (clock.now(state), clock.monotonic_ms()));
+            state.marks().form >= CONDITIONS_FORM
+        });
+        has_form.then(|| self.outages.clone())
     }
 
     fn begin(&mut self) {

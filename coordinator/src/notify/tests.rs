@@ -1,13 +1,15 @@
 //! What is told, to whom, and when; and how it reads.
 
 use super::decide::{Digests, GROUP_MS, QUIET_MS, REPEAT_MS, due};
+use super::outages::Outages;
 use super::send::signature;
 use super::text::{self, Letterhead};
 use crate::lead::plans::Plans;
+use crate::lead::presence::Presence;
 use crate::state::channels::{Cause, ChannelSpec, DigestSpec, Message, SendOutcome, Target, Telling, ToldOf};
-use crate::state::command::{Command, Failure, JobSpec, PolicySpec, RestoreTarget, Work};
+use crate::state::command::{Command, Failure, Fault, JobSpec, PolicySpec, RestoreTarget, StoreFinding, Work};
 use crate::state::entry::Time;
-use crate::testing::{Acts, MAIN, START, Story, at};
+use crate::testing::{Acts, LIFE, MAIN, START, Story, at};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, VaultId};
 
@@ -48,7 +50,7 @@ fn decided(story: &Story) -> Option<Telling> {
     let (mut plans, mut digests) = (Plans::default(), Digests::default());
     plans.refresh(&story.state);
     digests.refresh(&story.state);
-    due(&story.state, &plans, &digests, story.now)
+    due(&story.state, &plans, &digests, None, story.now)
 }
 
 /// Lets the leader look once; what was told to whom.
@@ -644,7 +646,10 @@ fn a_digest_counts_what_stands_and_what_happened_and_is_made_up_once() {
     assert_eq!((count("protected"), count("failing"), count("late")), (2, 1, 2));
     assert_eq!((count("backups done"), count("backups failed")), (2, 1));
     assert_eq!(digest.notes.len(), 2);
-    assert_eq!(text::title(digest), "report: 2 items protected, 1 failing, 2 late");
+    assert_eq!(
+        text::title(digest),
+        "report: not safe; 2 items protected, 1 failing, 2 late"
+    );
     assert_eq!(looks_later(&mut story), []);
 }
 
@@ -749,4 +754,45 @@ fn what_chats_read_as_markup_is_written_out() {
 fn a_signature_is_that_of_rfc_4231() {
     let expected = "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
     assert_eq!(signature("Jefe", b"what do ya want for nothing?"), expected);
+}
+
+#[test]
+fn a_lost_worker_and_a_lost_store_are_told_once_and_so_is_their_return() {
+    let mut story = story();
+    let (mut presence, mut outages) = (Presence::default(), Outages::default());
+    presence.hear(story.worker, LIFE, 0, 0);
+    let mut told = |story: &mut Story, presence: &Presence| {
+        outages.refresh(&story.state, presence, &[], (story.now, HOUR.unsigned_abs()));
+        story.advance(GROUP_MS.max(QUIET_MS));
+        let telling = due(
+            &story.state,
+            &Plans::default(),
+            &Digests::default(),
+            Some(&outages),
+            story.now,
+        )?;
+        let (_, message) = telling.messages[0].clone();
+        story.does(Command::Tell(telling));
+        Some((
+            message.cause,
+            message.notes.iter().map(|note| note.thing.word()).collect::<Vec<_>>(),
+        ))
+    };
+    let access = |fault| Command::NoteStore {
+        vault: MAIN,
+        store: 0,
+        finding: StoreFinding::Access(fault),
+    };
+    story.does(access(Some((Fault::Lost, String::from("our claim is gone")))));
+    assert_eq!(
+        told(&mut story, &presence),
+        Some((Cause::Failure, vec!["store", "worker"]))
+    );
+    assert_eq!(told(&mut story, &presence), None);
+    story.does(access(None));
+    presence.hear(story.worker, LIFE, 0, HOUR.unsigned_abs());
+    assert_eq!(
+        told(&mut story, &presence),
+        Some((Cause::Recovery, vec!["store", "worker"]))
+    );
 }

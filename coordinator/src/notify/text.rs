@@ -9,6 +9,7 @@ use tresor_vocabulary::zone::in_zone;
 
 use crate::state::channels::{Cause, MESSAGES_MAX, Message, Note, Thing};
 use crate::state::entry::Time;
+use crate::view::verdict::{DAMAGED, NOT_SAFE};
 
 /// The version of a webhook's body: another one where a field means something else.
 pub(crate) const BODY_VERSION: u32 = 1;
@@ -18,6 +19,7 @@ const CHAT_MAX: usize = 3500;
 pub(crate) const RESTORES_FAILED: &str = "restores failed";
 /// As what it counts verifies.
 pub(crate) const VERIFIES_FAILED: &str = "verifies failed";
+pub(crate) const OUTAGES: &str = "outages";
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Letterhead {
@@ -55,6 +57,8 @@ impl Letterhead {
             _ if is_of_job(note) => self.page("/job", &[("id", &note.job.to_string())]),
             Thing::Item => self.page("/item", &[("name", &note.name), ("vault", &note.vault)]),
             Thing::Vault => self.page("/vault", &[("name", &note.name)]),
+            Thing::Store => self.page("/vault", &[("name", &note.vault)]),
+            Thing::Worker | Thing::Coordinator => self.page("/cluster", &[]),
         }
     }
 
@@ -91,7 +95,11 @@ pub(crate) fn title(message: &Message) -> String {
         (Cause::Recovery, Some(only)) => match only.thing {
             Thing::Item => format!("{} is protected again", only.name),
             Thing::Vault => format!("vault {} has no known damage any more", only.name),
+            thing => format!("{} {} works again", thing.word(), only.name),
         },
+        (Cause::Recovery, None) if message.notes.iter().any(|note| note.thing.is_infrastructure()) => {
+            format!("{all} problems have ended")
+        }
         (Cause::Recovery, None) => format!("{all} items or vaults have recovered"),
         (Cause::Late, Some(only)) => format!("{} is late", only.name),
         (Cause::Late, None) => format!("{all} items are late"),
@@ -103,7 +111,9 @@ pub(crate) fn title(message: &Message) -> String {
                 0 => String::new(),
                 harmed => format!(", {harmed} points harmed"),
             };
-            format!("report: {protected} items protected, {failing} failing, {late} late{harmed}")
+            let verdict = [DAMAGED, NOT_SAFE].into_iter().find(|word| number(message, word) > 0);
+            let verdict = verdict.map(|word| format!("{word}; ")).unwrap_or_default();
+            format!("report: {verdict}{protected} items protected, {failing} failing, {late} late{harmed}")
         }
     }
 }
@@ -111,7 +121,10 @@ pub(crate) fn title(message: &Message) -> String {
 fn failed(message: &Message, all: u64, only: Option<&Note>) -> String {
     let [restores, verifies] = [RESTORES_FAILED, VERIFIES_FAILED].map(|word| number(message, word));
     let Some(only) = only else {
+        let outages = number(message, OUTAGES);
         return match all.saturating_sub(restores + verifies) {
+            _ if outages == all => format!("{all} workers, coordinators or stores are lost"),
+            _ if outages > 0 => format!("{all} failures, {outages} of them of workers, coordinators or stores"),
             0 if verifies == 0 => format!("{all} restores failed"),
             0 if restores == 0 => format!("{all} verifies failed"),
             backups if backups == all => format!("backups of {all} items failed"),
@@ -126,6 +139,8 @@ fn failed(message: &Message, all: u64, only: Option<&Note>) -> String {
         (Thing::Item, 1.., _) => format!("restore of {name} failed"),
         (Thing::Item, _, 1..) => format!("verify of {name} failed"),
         (Thing::Item, ..) => format!("backup of {name} failed"),
+        (Thing::Store, ..) => format!("store {name} of vault {} is in danger", only.vault),
+        (thing, ..) => format!("{} {name} does not answer", thing.word()),
     }
 }
 
@@ -140,6 +155,7 @@ pub(crate) fn look(note: &Note) -> String {
         _ if is_of_job(note) => format!("tresor job show {}", note.job),
         Thing::Item => format!("tresor explain item {}", shell::word(&note.name)),
         Thing::Vault => format!("tresor point list --vault {}", note.name),
+        Thing::Worker | Thing::Coordinator | Thing::Store => String::from("tresor status"),
     }
 }
 
@@ -163,7 +179,7 @@ pub(crate) fn below_title(head: &Letterhead, message: &Message) -> String {
 fn named(note: &Note) -> String {
     let mut text = match note.thing {
         Thing::Item => format!("{} (vault {}", note.name, note.vault),
-        Thing::Vault => format!("vault {} (", note.name),
+        thing => format!("{} {} (", thing.word(), note.name),
     };
     if !note.policy.is_empty() {
         let _ = write!(text, ", policy {}", note.policy);
@@ -262,10 +278,7 @@ fn some(text: &str) -> Option<&str> {
 /// The body of a webhook.
 pub(crate) fn json(head: &Letterhead, id: String, message: &Message, event: &'static str) -> Vec<u8> {
     let items = message.notes.iter().map(|note| ThingShown {
-        kind: match note.thing {
-            Thing::Item => "item",
-            Thing::Vault => "vault",
-        },
+        kind: note.thing.word(),
         name: &note.name,
         vault: &note.vault,
         policy: some(&note.policy),

@@ -124,11 +124,22 @@ pub struct Inventory {
     pub is_whole: bool,
 }
 
+/// Reads a file, or only its beginning if that is no backup's. Somebody may have named a disk image by mistake.
+fn read_if_backup(file: &Path) -> std::io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let (mut file, mut bytes) = (fs::File::open(file)?, Vec::new());
+    (&mut file).take(4096).read_to_end(&mut bytes)?;
+    if bytes.starts_with(archive::MAGIC) {
+        file.read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
+}
+
 impl Remains {
     /// Of a file that `tresor cluster backup` wrote, and the lost cluster's key. Waits for the disk.
     pub fn of_backup(file: &Path, key: &Path) -> Result<Self, RemainsError> {
         let key = ClusterKey::load(key)?;
-        let bytes = fs::read(file).map_err(|source| RemainsError::File {
+        let bytes = read_if_backup(file).map_err(|source| RemainsError::File {
             path: file.to_owned(),
             source,
         })?;

@@ -213,7 +213,7 @@ pub async fn serve(
     ));
     if upkeep == Upkeep::All {
         // A coordinator for one command ends before it could send a message.
-        let teller = Teller::new(running.handle.clone(), clock, shared_key);
+        let teller = Teller::new(running.handle.clone(), clock, shared_key, Arc::clone(&running.presence));
         tokio::spawn(teller.run(serving_stop.clone()));
     }
     let removal = heard_of_removal(running.handle.clone(), identity, joined);

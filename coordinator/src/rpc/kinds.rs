@@ -47,4 +47,5 @@ pub(crate) enum Kind {
     SetLeast = 69,
     StartVisit = 71,
     EndVisit = 72,
+    ConfirmKeyCopy = 76,
 }

@@ -124,6 +124,7 @@ pub(crate) const PERMISSIONS: &[(&str, Access)] = &[
     ("/tresor.v1.Admin/RemoveCoordinator", With(P::ManageCluster)),
     ("/tresor.v1.Admin/TransferLeader", With(P::ManageCluster)),
     ("/tresor.v1.Admin/ConfirmClock", With(P::ManageCluster)),
+    ("/tresor.v1.Admin/ConfirmKeyCopy", With(P::ManageCluster)),
     ("/tresor.v1.Admin/SetLimit", With(P::ManageCluster)),
     ("/tresor.v1.Admin/RemoveLimit", With(P::ManageCluster)),
     ("/tresor.v1.Admin/ListLimits", With(P::ReadState)),
@@ -159,6 +160,7 @@ pub(crate) const PERMISSIONS: &[(&str, Access)] = &[
     ("/tresor.v1.Agent/Owed", With(P::Agent)),
     ("/tresor.v1.Agent/ReportCopied", With(P::Agent)),
     ("/tresor.v1.Agent/DoubtStore", With(P::Agent)),
+    ("/tresor.v1.Agent/ReportStore", With(P::Agent)),
     // The join token is in the request; the service looks at it.
     ("/tresor.v1.Join/Join", Anyone),
     ("/tresor.v1.Join/Renew", With(P::Renew)),

@@ -29,6 +29,10 @@ pub(crate) enum Refused {
     Node(#[from] NodeError),
     #[error("{0}; try again later")]
     Busy(&'static str),
+    #[error(
+        "jobs still check the stores, and nothing was changed yet; send the request again with the same idempotency key"
+    )]
+    Checking,
     /// Randomness or the cluster key failed.
     #[error("could not {doing}: {why}")]
     Secrets {
@@ -89,7 +93,7 @@ impl Refused {
             Self::OtherChange | Self::Disks { .. } => failure::Kind::Invalid,
             Self::NotOwn { .. } => failure::Kind::Denied,
             Self::Node(NodeError::Refused(refusal)) => refusal.kind(),
-            Self::Node(_) | Self::Busy { .. } => failure::Kind::Retry,
+            Self::Node(_) | Self::Busy { .. } | Self::Checking => failure::Kind::Retry,
             Self::Secrets { .. } | Self::Bug { .. } => failure::Kind::Bug,
         }
     }
@@ -100,6 +104,7 @@ impl Refused {
             Self::Request(error) => error.field(),
             Self::Node(NodeError::Refused(Refusal::Invalid { field, .. })) => field,
             Self::OtherChange => "idempotency_key",
+            Self::Checking => "checks",
             _ => "",
         }
     }

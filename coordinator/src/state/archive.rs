@@ -18,7 +18,7 @@ use super::table::RowChange;
 use super::{State, TABLES};
 
 /// How the stream begins. The line end shows a stream that was changed as if it were a text.
-const MAGIC: &[u8; 16] = b"tresor state 1\r\n";
+pub(crate) const MAGIC: &[u8; 16] = b"tresor state 1\r\n";
 /// Largest piece of the stream, but for rows that are larger alone: a quarter of what a message of gRPC may have.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
 /// Largest header, key and row that are read. The largest row is an item's, with 128 disks: about half a megabyte.

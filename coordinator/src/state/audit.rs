@@ -8,7 +8,7 @@
 
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
-use super::command::{Command, StoreChange, StoreTask, SweepKind, Work};
+use super::command::{Command, StoreChange, StoreFinding, StoreTask, SweepKind, Work};
 use super::entry::{Actor, Entry};
 use super::limits::LimitSubject;
 use super::reply::Reply;
@@ -65,6 +65,7 @@ impl Described {
             // Where a vault lies is worth knowing, also if the cluster decided it.
             Command::SetStore { .. } | Command::TurnStores { .. } | Command::RemoveStore { .. } => true,
             Command::DoubtStore { .. } => true,
+            Command::NoteStore { finding, .. } => matches!(finding, StoreFinding::Access(_) | StoreFinding::Evicted(_)),
             _ => false,
         };
         if !is_outside(&entry.actor) && !by_cluster {
@@ -187,7 +188,7 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
             Work::Store { store, task } => {
                 let action = match task {
                     StoreTask::Copy => "copy to store",
-                    StoreTask::Verify(_) | StoreTask::Test => "verify store",
+                    StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => "verify store",
                     StoreTask::Empty => "delete data of store",
                 };
                 (action, store_name(state, spec.vault, *store))
@@ -274,7 +275,8 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
                 StoreChange::Drained(false) => "takes everything again",
                 StoreChange::Away(true) => "does not answer",
                 StoreChange::Away(false) => "answers again",
-                StoreChange::ReadEvery(_) => "is read at other times",
+                StoreChange::ReadEvery(_) | StoreChange::ReadAloneEvery(_) => "is read at other times",
+                StoreChange::Kept => "stays in the vault",
             };
             (
                 "change store",
@@ -306,6 +308,16 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
         Command::DoubtStore { vault, store, why, .. } => {
             ("doubt store", format!("{}: {why}", store_name(state, *vault, *store)))
         }
+        Command::NoteStore { vault, store, finding } => {
+            let what = match finding {
+                StoreFinding::Access(Some((fault, why))) => format!(" is {}: {why}", fault.word()),
+                StoreFinding::Access(None) => String::from(" has our claim again"),
+                StoreFinding::Evicted(bytes) => format!(" was full: {bytes} bytes were deleted without a list"),
+                _ => String::new(),
+            };
+            ("note store", format!("{}{what}", store_name(state, *vault, *store)))
+        }
+        Command::ConfirmKeyCopy => ("confirm copy of cluster.key", String::new()),
         Command::NoteCopied { job, .. } => ("note copied", format!("job {job}")),
         Command::NoteDeleted { points, .. } => ("note deleted", points.len().to_string()),
         Command::NoteHosts { hosts } => ("note hosts", hosts.len().to_string()),

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use tresor_vocabulary::ids::{ItemId, VaultId};
+use tresor_vocabulary::ids::{ItemId, MemberId, VaultId, WorkerId};
 
 use super::State;
 use super::entry::Time;
@@ -34,7 +34,7 @@ pub(crate) const SENTENCE_MAX: usize = 600;
 /// Why somebody is told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
-    /// Backups, restores or verifies failed for good.
+    /// Backups, restores or verifies failed for good, or a worker, coordinator or store is lost.
     Failure,
     /// What had failed, was late or damaged is as it should be again.
     Recovery,
@@ -150,6 +150,25 @@ pub enum ToldOf {
     Finding(VaultId),
     /// The newest entry that told anything.
     Newest,
+    /// That a worker is silent.
+    Worker(WorkerId),
+    /// That a coordinator is silent.
+    Coordinator(MemberId),
+    /// That a store of a vault is in danger.
+    Store(VaultId, u16),
+}
+
+impl ToldOf {
+    pub(crate) fn is_outage(self) -> bool {
+        matches!(self, Self::Worker(_) | Self::Coordinator(_) | Self::Store(..))
+    }
+}
+
+impl Telling {
+    /// Whether it names a worker, coordinator or store, which older forms do not know.
+    pub(super) fn is_of_outages(&self) -> bool {
+        self.told.iter().any(|(of, _)| of.is_outage())
+    }
 }
 
 impl RowKey for ToldOf {
@@ -160,6 +179,9 @@ impl RowKey for ToldOf {
             Self::Late(id) => (2, id.to_bytes()),
             Self::Finding(id) => (3, id.to_bytes()),
             Self::Newest => (4, Vec::new()),
+            Self::Worker(id) => (5, id.to_bytes()),
+            Self::Coordinator(id) => (6, id.to_bytes()),
+            Self::Store(vault, number) => (7, (*vault, u64::from(*number)).to_bytes()),
         };
         [vec![kind], key].concat()
     }
@@ -175,6 +197,10 @@ impl RowKey for ToldOf {
             2 => ItemId::from_bytes(key).map(Self::Late),
             3 => VaultId::from_bytes(key).map(Self::Finding),
             4 => key.is_empty().then_some(Self::Newest),
+            5 => WorkerId::from_bytes(key).map(Self::Worker),
+            6 => MemberId::from_bytes(key).map(Self::Coordinator),
+            7 => <(VaultId, u64)>::from_bytes(key)
+                .and_then(|(vault, number)| Some(Self::Store(vault, number.try_into().ok()?))),
             _ => None,
         }
     }
@@ -201,6 +227,26 @@ pub enum Thing {
     #[default]
     Item,
     Vault,
+    Worker,
+    Coordinator,
+    Store,
+}
+
+impl Thing {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Item => "item",
+            Self::Vault => "vault",
+            Self::Worker => "worker",
+            Self::Coordinator => "coordinator",
+            Self::Store => "store",
+        }
+    }
+
+    /// Whether it is a part of the cluster, and not something that it keeps.
+    pub(crate) fn is_infrastructure(self) -> bool {
+        !matches!(self, Self::Item | Self::Vault)
+    }
 }
 
 /// One thing that a message names.
@@ -388,8 +434,8 @@ impl State {
         for (of, told) in &telling.told {
             let is_there = match of {
                 ToldOf::Failing(item) | ToldOf::Late(item) => self.items.contains(item),
-                ToldOf::Finding(vault) => self.vaults.contains(vault),
-                ToldOf::Cause(_) => true,
+                ToldOf::Finding(vault) | ToldOf::Store(vault, _) => self.vaults.contains(vault),
+                ToldOf::Cause(_) | ToldOf::Worker(_) | ToldOf::Coordinator(_) => true,
                 ToldOf::Newest => false,
             };
             match told {

@@ -11,6 +11,7 @@ use tresor_vocabulary::ids::{
 };
 
 use super::channels::{ChannelSpec, SendOutcome, Telling};
+use super::conditions::CONDITIONS_FORM;
 use super::entry::Time;
 use super::hosts::HOSTS_FORM;
 use super::left_out::LEFT_OUT_FORM;
@@ -18,6 +19,7 @@ use super::limits::{LimitRule, LimitSubject};
 use super::visits::VISITS_FORM;
 
 pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerFacts, WorkerSpec};
+pub use super::conditions::{Fault, Lifecycle, StoreFinding};
 pub use super::groups::{MachinePoint, MachinesDone, Note, Together};
 pub use super::items::{DiskSpec, ItemSpec};
 pub use super::machines::{Hold, Hook, MachineAt, MachineSpec};
@@ -514,6 +516,17 @@ pub enum Command {
         /// The points.
         points: Vec<PointId>,
     },
+    /// A worker has found something out about a store.
+    NoteStore {
+        /// The vault.
+        vault: VaultId,
+        /// The store.
+        store: u16,
+        /// What it found.
+        finding: StoreFinding,
+    },
+    /// A person says that the cluster key has a copy apart from the coordinators.
+    ConfirmKeyCopy,
 }
 
 impl Command {
@@ -541,6 +554,14 @@ impl Command {
             (Self::Enqueue(job), _) => job.work.form(),
             (Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. }, _) if joins_days(&spec.schedule) => 4,
             (Self::AddChannel(spec), _) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,
+            (Self::Tell(telling), _) if telling.is_of_outages() => CONDITIONS_FORM,
+            (
+                Self::SetStore {
+                    change: StoreChange::Kept | StoreChange::ReadAloneEvery(_),
+                    ..
+                },
+                _,
+            ) => CONDITIONS_FORM,
             (_, 0..=38) => 1,
             (_, 39..=43) => 2,
             (_, 44) => 3,
@@ -550,7 +571,8 @@ impl Command {
             (_, 63..=70) => 7,
             (_, 71..=72) => VISITS_FORM,
             (_, 73) => HOSTS_FORM,
-            _ => LEFT_OUT_FORM,
+            (_, 74) => LEFT_OUT_FORM,
+            _ => CONDITIONS_FORM,
         }
     }
 }

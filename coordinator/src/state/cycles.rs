@@ -254,6 +254,7 @@ impl State {
             (SweepPart::Delete, None, Some(freed)) => {
                 self.note_forgotten_gone(id, marked);
                 self.forget_damage(id, &freed.damage);
+                self.note_moved(id);
                 let next = self.next_cycle(id);
                 self.change_sweep(id, |row| {
                     row.bytes_freed = row.bytes_freed.saturating_add(freed.bytes);
@@ -285,7 +286,14 @@ impl State {
         let gone: Vec<u64> = gone.map(|(entry, _)| *entry).collect();
         for entry in gone {
             if let Some(row) = self.forgotten.remove(&entry) {
-                let what = Described::new("data of points deleted", &row.what);
+                let versioned = self.stores_with(id, |lifecycle| lifecycle.has_versions);
+                let what = match versioned.is_empty() {
+                    true => Described::new("data of points deleted", &row.what),
+                    false => {
+                        let what = format!("old versions stay in {}: {}", versioned.join(", "), row.what);
+                        Described::new("data of points marked as deleted", &what)
+                    }
+                };
                 self.remember(what, &row.by, &Reply::Done);
             }
         }
@@ -314,6 +322,7 @@ impl State {
             row.list = Some(list);
         });
         self.owe_list(id);
+        self.forget_evicted(id);
         self.clock.vaults = index;
         self.catalogue_falls_behind(id);
         Ok(Reply::Done)

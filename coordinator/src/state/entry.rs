@@ -9,7 +9,7 @@ use super::error::EntryError;
 /// The newest form of entries; forms up to this one can be read. An entry is written in the oldest that knows its command ([`Command::form`]), so that
 /// members of the version before can read it. Before a leader writes a new form, the log has to say that every member knows it
 /// ([`Command::RaiseVersion`]).
-pub const ENTRY_FORM: u16 = 11;
+pub const ENTRY_FORM: u16 = 12;
 
 /// The cluster's clock: milliseconds since 1970 in UTC, as the leader stamped them. Never goes back within a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]

@@ -80,6 +80,15 @@ impl State {
         newest.map(|look| look.verified.at)
     }
 
+    /// When a verify of all of a vault ended last, at any level. Of several stores, the one that was verified first counts.
+    pub(crate) fn verified_at(&self, id: VaultId) -> Option<Time> {
+        let newest = |looks: &[Look]| looks.last().map(|look| look.verified.at);
+        match self.stores.get(&id).filter(|row| !row.is_alone()) {
+            Some(row) => row.taking().map(|(_, store)| newest(&store.looks)).min()?,
+            None => newest(&self.looks(id)),
+        }
+    }
+
     /// Where damage is known in a vault.
     pub fn known_damage(&self, id: VaultId) -> Damage {
         self.examined.get(&id).map(|row| row.damage.clone()).unwrap_or_default()
@@ -120,6 +129,10 @@ impl State {
             self.note_findings(index, vault, said.harmed);
         }
         let findings = said.findings;
+        self.clear_suspicion((vault, None), session, |suspected| match point {
+            Some(_) => suspected == point && level.reads(),
+            None => suspected.is_none() || level.reads(),
+        });
         self.change_job(id, |job| job.findings = findings);
         if point.is_some() {
             return;
@@ -173,6 +186,9 @@ impl State {
             return;
         }
         self.change_job(id, |job| job.findings = findings);
+        if let Some(level) = level {
+            self.clear_suspicion((vault, Some(number)), session, |point| point.is_none() || level.reads());
+        }
         self.change_store(vault, number, |store| {
             store.unread = None;
             let Some(level) = level else {

@@ -425,6 +425,16 @@ impl State {
                 self.take_store_findings(index, (id, completion.session), (vault, *store, *task), found);
                 (found.counts, None)
             }
+            (Outcome::Examined(found), Work::Store { store, task }) if *task == StoreTask::Check => {
+                check_batch("harmed", &found.harmed)?;
+                let surprises = found
+                    .harmed
+                    .iter()
+                    .filter(|point| self.is_believed_in(vault, *store, **point));
+                let findings = surprises.count() as u64 + u64::from(!found.is_all);
+                self.change_job(id, |job| job.findings = findings);
+                (found.counts, None)
+            }
             (Outcome::Done { counts }, Work::Store { store, task }) if *task == StoreTask::Empty => {
                 self.forget_store(vault, *store);
                 (*counts, None)
@@ -471,6 +481,10 @@ impl State {
             self.note_deletion(id);
         }
         self.end_job(id, JobState::Done { point });
+        if point.is_some() && self.stores.get(&vault).is_none_or(Stores::is_alone) {
+            // The backup has found our claim. In a home without a running node, nobody else looks.
+            self.clear_fault(vault, None);
+        }
         if !matches!(work, Work::Store { .. }) {
             // What is copied was counted before.
             self.add_stored(vault, counts);
@@ -520,7 +534,13 @@ impl State {
     fn note_deletion(&mut self, id: JobId) {
         if let Some(job) = self.jobs.get(&id) {
             let name = self.vaults.get(&job.spec.vault).map_or("?", |vault| &vault.spec.name);
-            let what = format!("vault {name}: {} objects", job.counts.requests.delete);
+            let mut what = format!("vault {name}: {} objects", job.counts.requests.delete);
+            if !self
+                .stores_with(job.spec.vault, |lifecycle| lifecycle.has_versions)
+                .is_empty()
+            {
+                what.push_str("; their old versions stay in the bucket");
+            }
             let by = job.by.clone();
             self.remember(Described::new("data deleted", &what), &by, &Reply::Done);
         }
@@ -543,6 +563,7 @@ impl State {
         }
         self.check_slots(session, &point.slots, point.slot_map)?;
         check_bits("slots_missing", &point.slots_missing)?;
+        self.check_not_fenced(vault)?;
         let vault = self.vaults.known("vault", &vault)?;
         // ◆ Damage that was found since the session looked may lie under what it inherited.
         if point.findings_seen < vault.findings {
@@ -565,6 +586,7 @@ impl State {
             return Err(Refusal::fenced(why));
         }
         self.vaults.change(&id, |vault| vault.state = VaultState::Ready(claim));
+        self.clear_fault(id, None);
         self.clock.vaults = self.clock.applied;
         self.catalogue_falls_behind(id);
         Ok(())

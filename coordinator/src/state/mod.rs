@@ -24,6 +24,7 @@ pub(crate) mod certificates;
 pub(crate) mod channels;
 mod clock;
 mod cluster;
+pub(crate) mod conditions;
 mod cycles;
 mod dates;
 mod deleted;
@@ -74,6 +75,7 @@ use tresor_vocabulary::ids::{
 use certificates::Newest;
 use channels::{Channel, Parcel, Told, ToldOf};
 use command::Command;
+use conditions::Conditions;
 use entry::{Actor, Entry, Time};
 use error::LoadError;
 use examined::Examined;
@@ -176,6 +178,10 @@ pub struct State {
     hosts: Table<ItemId, String>,
     /// Stores that lack a point because copies left it out.
     left_out: Table<(VaultId, PointId), Vec<u16>>,
+    /// What workers have found out about the stores of vaults.
+    conditions: Table<VaultId, Conditions>,
+    /// When a person confirmed that the cluster key has a copy.
+    key_copy: Table<(), Time>,
     /// Which logs of attempts the disk has.
     logs: logs::Logs,
     /// What is computed from the rows.
@@ -185,7 +191,7 @@ pub struct State {
 }
 
 /// Numbers of tables are below this. That of the logs of attempts is one of them, and has its rows on disks alone.
-const TABLES: u8 = 35;
+const TABLES: u8 = 37;
 
 /// Runs `$body` for every table of a state (`[&]` or `[&mut]`) with its number. A number is never given to another table.
 macro_rules! each_table {
@@ -196,7 +202,7 @@ macro_rules! each_table {
             (16, channels) (17, outbox) (18, told) (20, examined) (21, certificates)
             (22, machines) (23, declined) (24, rules) (25, notes) (26, together)
             (27, sweeps) (28, forgotten) (29, stores) (30, owed) (31, deleted)
-            (32, visits) (33, hosts) (34, left_out))
+            (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy))
     };
     (@each $borrow:tt $state:expr, $table:ident, $number:ident, $body:expr, $(($n:literal, $field:ident))*) => {
         $({
@@ -387,6 +393,11 @@ impl State {
             Command::EndVisit { visit } => Ok(self.end_visit(*visit)),
             Command::NoteHosts { hosts } => self.note_hosts(hosts),
             Command::LeaveOut { job, epoch, points } => self.leave_out(actor, (*job, *epoch), points),
+            Command::NoteStore { vault, store, finding } => self.note_store(*vault, *store, finding),
+            Command::ConfirmKeyCopy => {
+                self.key_copy.insert((), self.clock.now);
+                Ok(Reply::Done)
+            }
         }
     }
 
@@ -455,6 +466,8 @@ impl State {
             visits: self.visits.clone(),
             hosts: self.hosts.clone(),
             left_out: self.left_out.clone(),
+            conditions: self.conditions.clone(),
+            key_copy: self.key_copy.clone(),
             logs: logs::Logs::default(),
             views: Views::default(),
             clock: self.clock.clone(),
@@ -489,6 +502,17 @@ impl State {
     /// The cluster, once it is founded.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.get(&())
+    }
+
+    /// Whether a person has confirmed that the cluster key has a copy.
+    pub fn has_key_copy(&self) -> bool {
+        !self.key_copy.is_empty()
+    }
+
+    /// As [`Command::ConfirmKeyCopy`], without an entry that would shift the numbers of a story.
+    #[cfg(test)]
+    pub(crate) fn assume_key_copy(&mut self) {
+        self.key_copy.insert((), self.clock.now);
     }
 
     /// The clock, the versions and what else changes with every entry.

@@ -415,6 +415,7 @@ impl State {
         let was_away = store.away.is_some();
         let now = self.clock.now;
         let mut is_mended = becomes_whole;
+        self.clear_fault(vault, Some(number));
         self.change_store(vault, number, |store| {
             (store.heard, store.away, store.failing) = (Some(now), None, None);
             if takes {

@@ -149,18 +149,25 @@ impl State {
     }
 
     pub(super) fn set_store(&mut self, id: VaultId, number: u16, change: StoreChange) -> Result<Reply, Refusal> {
+        if let StoreChange::ReadAloneEvery(ms) = change {
+            self.lasting_vault(id)?;
+            self.set_read_alone_every(id, read_every(ms)?);
+            return Ok(Reply::Done);
+        }
         let (row, store) = self.store(id, number)?;
         let now = self.clock.now;
         let is_only_one = store.counts() && row.others(number).next().is_none();
         let (is_drained, is_away) = (store.standing == Standing::Drained, store.away.is_some());
-        if !store.stays() {
+        if !store.stays() && change != StoreChange::Kept {
             return Err(being_deleted(store));
         }
         match change {
-            StoreChange::ReadEvery(ms) if !(0..=READ_EVERY_MAX).contains(&ms) => {
-                return Err(Refusal::invalid("read_every", "must be between 0 and ten years"));
+            StoreChange::ReadEvery(ms) | StoreChange::ReadAloneEvery(ms) => {
+                let ms = read_every(ms)?;
+                self.change_store(id, number, |store| store.read_every = ms);
             }
-            StoreChange::ReadEvery(ms) => self.change_store(id, number, |store| store.read_every = ms),
+            StoreChange::Kept if store.stays() => return Ok(Reply::Done),
+            StoreChange::Kept => self.keep_store(id, number)?,
             StoreChange::Follows(follows) => self.change_store(id, number, |store| store.follows = follows),
             StoreChange::Drained(drained) if drained == is_drained => return Ok(Reply::Done),
             StoreChange::Drained(true) if is_only_one => return Err(no_other()),
@@ -183,6 +190,22 @@ impl State {
         Ok(Reply::Done)
     }
 
+    /// Takes a removal back. The log has not noted what the store lacks since, and an attempt may have deleted something. A compare finds both.
+    fn keep_store(&mut self, id: VaultId, number: u16) -> Result<(), Refusal> {
+        if let Some(job) = self.open_store_job(id, number, StoreTask::Empty) {
+            // ◆ It would delete what the compare has seen.
+            if self.jobs.get(&job).is_some_and(|job| job.running().is_some()) {
+                return Err(Refusal::held(format!(
+                    "job {job} is deleting the data of this store; cancel it first"
+                )));
+            }
+            let _ = self.cancel(job);
+        }
+        self.doubt(id, number, "its removal was taken back");
+        self.change_store(id, number, |store| (store.failing, store.away) = (None, None));
+        Ok(())
+    }
+
     /// Whether a job may do something in a store.
     pub(super) fn check_store_task(&self, id: VaultId, number: u16, task: StoreTask) -> Result<(), Refusal> {
         let (_, store) = self.store(id, number)?;
@@ -197,7 +220,10 @@ impl State {
     }
 
     /// ◆ No list of packs counts as long as a store is in doubt: it may have the only copy of a point whose needs nobody has marked.
+    ///
+    /// Neither does one count while the cluster is fenced.
     pub(super) fn check_no_doubt(&self, id: VaultId) -> Result<(), Refusal> {
+        self.check_not_fenced(id)?;
         match self.store_in_doubt(id) {
             Some(store) => Err(Refusal::held(format!("store {} has to be compared first", store.url))),
             None => Ok(()),
@@ -344,7 +370,7 @@ impl State {
         } else if deletes {
             return Err(being_deleted(store));
         }
-        for task in [StoreTask::Copy, StoreTask::Empty] {
+        for task in [StoreTask::Copy, StoreTask::Empty, StoreTask::Check] {
             if let Some(job) = self.open_store_job(id, number, task) {
                 // What waits or runs can always be cancelled.
                 let _ = self.cancel(job);
@@ -373,6 +399,7 @@ impl State {
 
     /// A store is out, and nothing of it is known any more.
     pub(super) fn forget_store(&mut self, id: VaultId, number: u16) {
+        self.forget_condition(id, number);
         self.forget_left_out_of(id, number);
         self.stores.change(&id, |row| {
             row.stores.remove(&number);
@@ -476,6 +503,9 @@ impl State {
         failure: &Failure,
     ) {
         let now = self.clock.now;
+        if task == StoreTask::Check {
+            return;
+        }
         if matches!(task, StoreTask::Verify(_) | StoreTask::Test) {
             return self.change_store(vault, number, |store| store.unread = Some(now));
         }
@@ -536,6 +566,13 @@ impl State {
 /// Whether a store may have something that another one had. One that came when that did not answer any more has nothing of it.
 fn has_heard_of(store: &Store, other: &Store) -> bool {
     store.heard.is_some() && other.away.is_none_or(|since| store.added < since)
+}
+
+fn read_every(ms: i64) -> Result<i64, Refusal> {
+    match (0..=READ_EVERY_MAX).contains(&ms) {
+        true => Ok(ms),
+        false => Err(Refusal::invalid("read_every", "must be between 0 and ten years")),
+    }
 }
 
 fn no_other() -> Refusal {

@@ -172,6 +172,7 @@ impl State {
         let stays = |id: &PointId, point: &Point| items.contains(&point.item) && !given_up.contains(id);
         self.points.retain(stays);
         self.examined.retain(|id, _| vaults.contains(id));
+        self.conditions.retain(|id, _| vaults.contains(id));
         let points = &self.points;
         self.machines.retain(|id, _| items.contains(id));
         self.hosts.retain(|id, _| items.contains(id));

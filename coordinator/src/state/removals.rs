@@ -2,6 +2,8 @@
 //!
 //! ◆ Another store that does not answer may never come back, and what is damaged there may be whole in this one alone. So neither counts as a copy.
 //!
+//! ◆ The log knows only what was put. So a store is taken out only after [`StoreTask::Check`](super::command::StoreTask::Check) has looked at the remaining ones, and only those that passed count.
+//!
 //! The log itself asks less ([`State::check_loss`]): members of two versions have to agree about each entry.
 
 use tresor_vocabulary::ids::{PointId, VaultId};
@@ -16,6 +18,17 @@ impl State {
     /// # Errors
     /// Something would have too few copies without it. If the store `is_lost`, that is accepted.
     pub fn check_removal(&self, id: VaultId, number: u16, is_lost: bool) -> Result<Vec<PointId>, Refusal> {
+        self.check_removal_with(id, number, is_lost, &|_| true)
+    }
+
+    /// As [`Self::check_removal`], if only those other stores count that `has_passed` their check.
+    pub(crate) fn check_removal_with(
+        &self,
+        id: VaultId,
+        number: u16,
+        is_lost: bool,
+        has_passed: &dyn Fn(u16) -> bool,
+    ) -> Result<Vec<PointId>, Refusal> {
         let (row, store) = self.store(id, number)?;
         if !store.stays() {
             // Its objects are being deleted already.
@@ -24,15 +37,50 @@ impl State {
         let points = self.check_loss(id, number, is_lost)?;
         // A new store that no copy job has reached has nothing.
         if !is_lost && store.heard.is_some() {
-            self.check_sound_others(id, row, (number, store))?;
+            self.check_sound_others(id, row, (number, store), has_passed)?;
         }
         Ok(points)
     }
 
+    /// The stores to check before one is taken out. None if that gives up no copy: no job has reached the store, or it is out already.
+    pub(crate) fn stores_to_check(&self, id: VaultId, number: u16, is_lost: bool) -> Vec<u16> {
+        let Some((row, _)) = self
+            .store(id, number)
+            .ok()
+            .filter(|(_, store)| store.stays() && store.heard.is_some())
+        else {
+            return Vec::new();
+        };
+        let may_have = |store: &Store| store.is_present() || is_lost && store.stays() && store.heard.is_some();
+        let others = row
+            .stores
+            .iter()
+            .filter(|(other, store)| **other != number && may_have(store));
+        others.map(|(other, _)| *other).collect()
+    }
+
+    /// Whether the log believes that a store can restore a point whole.
+    pub(crate) fn is_believed_in(&self, id: VaultId, number: u16, point: PointId) -> bool {
+        self.points.get(&point).is_some_and(|row| !row.harmed) && self.restores(id, number, point)
+    }
+
     /// Checks that the others can do without a store, although some of them are away or damaged.
-    fn check_sound_others(&self, id: VaultId, row: &Stores, (number, store): (u16, &Store)) -> Result<(), Refusal> {
+    fn check_sound_others(
+        &self,
+        id: VaultId,
+        row: &Stores,
+        (number, store): (u16, &Store),
+        has_passed: &dyn Fn(u16) -> bool,
+    ) -> Result<(), Refusal> {
+        // ◆ An expiry rule deletes tomorrow what a check has seen today.
+        let expires = |other| {
+            self.condition(id, other)
+                .is_some_and(|known| !known.lifecycle.expiry.is_empty())
+        };
         let is_sound = |other: &Store| other.is_present() && other.damage.is_empty();
-        let (sound, others): (Vec<_>, Vec<_>) = row.others(number).partition(|(_, other)| is_sound(other));
+        let (sound, others): (Vec<_>, Vec<_>) = row
+            .others(number)
+            .partition(|(other, store)| is_sound(store) && !expires(*other) && has_passed(*other));
         let least = usize::from(row.least).min(sound.len());
         // What has no row of its own is in all stores that count.
         let is_needed = sound.is_empty()
@@ -43,7 +91,7 @@ impl State {
         }
         let others: Vec<&str> = others.iter().map(|(_, other)| other.url.as_str()).collect();
         Err(Refusal::held(format!(
-            "only store {} has everything for sure, because others do not answer, or have damage that is still to be mended: {}; wait, or say that the store is lost",
+            "only store {} has everything for sure, because others do not answer, have an expiry rule, or have damage that is still to be mended: {}; wait, or say that the store is lost",
             store.url,
             others.join(", ")
         )))

@@ -52,6 +52,10 @@ pub enum StoreChange {
     Away(bool),
     /// Every byte of it is read within this time, milliseconds. 0: nobody does that by itself.
     ReadEvery(i64),
+    /// Its data were to be deleted, and stay in the vault instead. It is compared first.
+    Kept,
+    /// As `ReadEvery`, of a vault's only store.
+    ReadAloneEvery(i64),
 }
 
 /// What a job does in a store.
@@ -65,6 +69,8 @@ pub enum StoreTask {
     Test,
     /// Deletes all of the vault's objects there.
     Empty,
+    /// Finds the points that it cannot restore alone, before another copy is given up.
+    Check,
 }
 
 /// A pack by its name: who wrote it, and its number.

@@ -199,6 +199,7 @@ impl State {
             self.views.vault_names.remove(&vault.spec.name);
         }
         self.examined.remove(&id);
+        self.conditions.remove(&id);
         self.sweeps.remove(&id);
         self.forgotten.retain(|_, row| row.vault != id);
         self.forget_owed(id);

@@ -195,6 +195,9 @@ impl Work {
             Self::Keys { .. } | Self::Delete => 4,
             Self::Together { .. } | Self::RestoreMachine { .. } => 5,
             Self::Sweep { .. } => 6,
+            Self::Store {
+                task: StoreTask::Check, ..
+            } => super::conditions::CONDITIONS_FORM,
             Self::Store { .. } => 7,
             Self::Serve { .. } | Self::Files { .. } | Self::StartMachine { .. } => 8,
         }

@@ -82,6 +82,15 @@ pub(crate) fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vau
         }),
         sweep: sweep::message(state, id),
         stores: stores::messages(state, id),
+        verdict: Some(super::verdict::of_vault(state, id)),
+        versioned: state.stores_with(id, |lifecycle| lifecycle.has_versions),
+        expiring: state.stores_with(id, |lifecycle| !lifecycle.expiry.is_empty()),
+        verified_at: time_text(state.verified_at(id)),
+        read_every: super::fields::span_text(if stores_row.is_some() {
+            0
+        } else {
+            state.read_alone_every(id)
+        }),
         least: stores_row.map_or(0, |row| row.least.into()),
         turning: stores_row
             .into_iter()
@@ -241,7 +250,7 @@ pub(crate) fn work_text(work: &Work) -> &'static str {
         Work::Restore { .. } | Work::RestoreMachine { .. } | Work::StartMachine { .. } => "restore",
         Work::Verify { .. }
         | Work::Store {
-            task: StoreTask::Verify(_) | StoreTask::Test,
+            task: StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check,
             ..
         } => "verify",
         Work::Claim => "claim",

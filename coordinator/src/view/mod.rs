@@ -29,3 +29,4 @@ pub(crate) mod stores;
 pub(crate) mod sweep;
 
 pub(crate) use error::RequestError;
+pub(crate) mod verdict;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use jiff::SignedDuration;
+use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId};
 
 use super::policy::span_in_words;
@@ -25,6 +26,8 @@ pub(crate) const LATE_GRACE_MS: i64 = 3600 * 1000;
 pub(crate) enum ItemState {
     /// It is not backed up any more; only its points are left.
     Unprotected,
+    /// Its newest point cannot be restored whole.
+    Damaged,
     /// Its newest job failed.
     Failing,
     /// It has no point yet.
@@ -37,8 +40,9 @@ pub(crate) enum ItemState {
 }
 
 impl ItemState {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Unprotected,
+        Self::Damaged,
         Self::Failing,
         Self::Never,
         Self::Late,
@@ -49,6 +53,7 @@ impl ItemState {
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Unprotected => "unprotected",
+            Self::Damaged => "damaged",
             Self::Failing => "failing",
             Self::Never => "never",
             Self::Late => "late",
@@ -88,9 +93,22 @@ impl ItemStanding {
             ItemState::Never => protected && self.newest.is_none(),
             ItemState::Late => self.late_since.is_some(),
             ItemState::NoSchedule => self.unscheduled,
-            ItemState::Ok => self.state == ItemState::Ok,
+            ItemState::Ok | ItemState::Damaged => self.state == state,
         }
     }
+}
+
+/// Counts items of a state.
+pub(crate) fn count(counts: &mut v1::ItemCounts, state: ItemState, items: u64) {
+    *match state {
+        ItemState::Unprotected => &mut counts.unprotected,
+        ItemState::Damaged => &mut counts.damaged,
+        ItemState::Failing => &mut counts.failing,
+        ItemState::Never => &mut counts.never,
+        ItemState::Late => &mut counts.late,
+        ItemState::NoSchedule => &mut counts.no_schedule,
+        ItemState::Ok => &mut counts.ok,
+    } += items;
 }
 
 /// All policies at one moment: what their items share is worked out once.
@@ -139,7 +157,9 @@ impl<'p> Board<'p> {
         });
         standing.late_since = self.late_at(state, item).filter(|at| *at <= self.now);
         standing.failing = item.failures > 0;
+        let is_damaged = newest.is_some_and(|(point, _)| state.points().get(&point).is_some_and(|row| row.harmed));
         standing.state = match () {
+            () if is_damaged => ItemState::Damaged,
             () if standing.failing => ItemState::Failing,
             // Say why there is no point, and what to do.
             () if newest.is_none() && standing.unscheduled => ItemState::NoSchedule,

@@ -82,6 +82,7 @@ impl Census {
             protected: self.items.protected,
             attention: self.attention.clone(),
             queued: (state.open_jobs_count() - state.leases().count()) as u64,
+            verdict: Some(super::verdict::of_cluster(state, &self.counts())),
             counts: Some(self.counts()),
             causes: self.causes.clone(),
             nights: self.history.nights().to_vec(),

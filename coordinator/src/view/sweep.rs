@@ -37,8 +37,13 @@ pub(crate) fn message(state: &State, id: VaultId) -> Option<v1::Sweep> {
         } else {
             0
         },
-        waits: said.struck.iter().map(|struck| wait(row, oldest, struck)).collect(),
-        freed: row.bytes_freed,
+        waits: said
+            .struck
+            .iter()
+            .map(|struck| wait(row, oldest, struck, said))
+            .collect(),
+        freed: state.bytes_gained(id),
+        verify_jobs: Vec::new(),
         ended_at: time_text(ended.map(|ended| ended.at)),
         error: ended.map(|ended| ended.why.clone()).unwrap_or_default(),
         tried: row.tried.as_ref().map(|(at, said)| tried(*at, said)),
@@ -65,12 +70,19 @@ fn step(row: &Sweep) -> &'static str {
     }
 }
 
-fn wait(row: &Sweep, oldest: Option<(SessionId, JobId)>, struck: &Struck) -> v1::SweepWait {
+/// What the store gains when struck packs of so many bytes go. All of them together free no more than what no point needs, because the rest is moved.
+fn net(bytes: u64, said: &ListSaid) -> u64 {
+    let all: u128 = said.struck.iter().map(|struck| u128::from(struck.bytes)).sum();
+    let gain = all.min(said.stored.saturating_sub(said.needed).into());
+    u64::try_from(u128::from(bytes) * gain / all.max(1)).unwrap_or(bytes)
+}
+
+fn wait(row: &Sweep, oldest: Option<(SessionId, JobId)>, struck: &Struck, said: &ListSaid) -> v1::SweepWait {
     // Its session began before the strike, so it may still come to need these packs.
     let holder = oldest.filter(|(session, _)| *session < SessionId(struck.at));
     let strike = row.strikes.iter().find(|(entry, _)| *entry == struck.at);
     v1::SweepWait {
-        bytes: struck.bytes,
+        bytes: net(struck.bytes, said),
         struck_at: time_text(strike.map(|(_, at)| *at)),
         job: holder.map_or(0, |(_, job)| job.0),
         goes_at: time_text(strike.map(|(_, at)| at.plus(TIME_TO_STOP))),
@@ -82,7 +94,7 @@ fn tried(at: Time, said: &ListSaid) -> v1::SweepTried {
         at: at.to_string(),
         stored: said.stored,
         needed: said.needed,
-        struck: said.struck.iter().map(|struck| struck.bytes).sum(),
+        struck: net(said.struck.iter().map(|struck| struck.bytes).sum(), said),
         going: said.gone,
     }
 }

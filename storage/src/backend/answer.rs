@@ -7,11 +7,12 @@
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use futures::StreamExt;
 use http::uri::Authority;
+use http::{HeaderMap, Method, StatusCode, header};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
@@ -19,9 +20,10 @@ use object_store::client::{
 };
 use tresor_vocabulary::causes::{innermost, sources};
 
-use super::BackendError;
+use super::listing::without_invalid_names;
 use super::tls::{self, Trust};
 use super::transport::{PacedBody, Transport};
+use super::{BackendError, Counters, Reason};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -38,6 +40,7 @@ pub(super) enum Verdict {
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
     pub(super) verdict: Verdict,
+    pub(super) reason: Option<Reason>,
     text: String,
 }
 
@@ -53,6 +56,8 @@ impl Error for Answer {}
 const BODY_MAX: usize = 64 << 10;
 /// Told of a text that is not in a store's own format.
 const TEXT_MAX: usize = 200;
+/// Puts in a row that arrive incomplete. MinIO answers so while its disk is full, and a bad line does not do it each time.
+const INCOMPLETE_MAX: u32 = 3;
 
 /// What a status and the store's error code mean. Codes of S3 and its relatives, Azure Blob and Google Cloud Storage.
 ///
@@ -106,7 +111,9 @@ fn element<'a>(body: &'a str, tag: &str) -> Option<&'a str> {
 /// Status, code and message of an answer that is no success. Only those: an error's text may hold a signature or a key's id.
 fn read_answer(status: u16, reason: &str, body: &str) -> Answer {
     let code = element(body, "Code").unwrap_or_default();
-    let message = element(body, "Message").unwrap_or(if code.is_empty() { body } else { "" });
+    // The page of a proxy says no more than its status.
+    let is_plain = code.is_empty() && !body.to_ascii_lowercase().contains("<html");
+    let message = element(body, "Message").unwrap_or(if is_plain { body } else { "" });
     let message: String = message
         .lines()
         .next()
@@ -119,10 +126,14 @@ fn read_answer(status: u16, reason: &str, body: &str) -> Answer {
     if !message.is_empty() {
         text = format!("{text}: {message}");
     }
-    Answer {
-        verdict: judge(status, code),
-        text,
-    }
+    let reason = Reason::of_response(status, code, &message);
+    let verdict = match reason {
+        Some(Reason::Quota) => Verdict::Full,
+        Some(Reason::Archived | Reason::ReadOnly) => Verdict::Denied,
+        _ if message.contains("no space left on device") => Verdict::Full,
+        _ => judge(status, code),
+    };
+    Answer { verdict, reason, text }
 }
 
 #[derive(Debug)]
@@ -140,16 +151,22 @@ struct Known {
     answered: AtomicBool,
     /// Its bucket keeps objects for a time, and takes none without a checksum.
     wants_digests: AtomicBool,
+    /// Puts that it called incomplete since the last good one.
+    incomplete: AtomicU32,
+    counters: Arc<Counters>,
 }
 
 impl Listener {
     /// For a store of this bucket or container. `host` is its own where no request has to name the bucket; `trust` says whom its certificate is believed.
-    pub(super) fn new(bucket: &str, host: Option<String>, trust: Trust) -> Self {
+    pub(super) fn new(bucket: &str, host: Option<String>, trust: Trust, counters: &Arc<Counters>) -> Self {
         Self {
             bucket: bucket.into(),
             host,
             trust,
-            known: Arc::default(),
+            known: Arc::new(Known {
+                counters: Arc::clone(counters),
+                ..Known::default()
+            }),
         }
     }
 }
@@ -224,7 +241,25 @@ impl Listening {
         let name = name.as_ref().map_or(host, Authority::host);
         let why = broken.and_then(|error| tls::describe(error, name));
         let text = format!("{what} {host}: {}", why.unwrap_or_else(|| innermost(error).to_string()));
-        HttpError::new(kind, Answer { verdict, text })
+        let reason = None;
+        HttpError::new(kind, Answer { verdict, reason, text })
+    }
+
+    /// Notes whether the bucket keeps versions of an object, or has a rule that deletes it.
+    fn note_lifecycle(&self, headers: &HeaderMap) {
+        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        let version = text("x-amz-version-id").or_else(|| text("x-ms-version-id"));
+        let has_version = version.is_some_and(|id| !matches!(id, "" | "null"));
+        let expiry = text("x-amz-expiration").and_then(|rule| rule.split_once("expiry-date=\"")?.1.split('"').next());
+        if has_version || expiry.is_some() {
+            let lifecycle = &mut self.known.counters.now().lifecycle;
+            lifecycle.has_versions |= has_version;
+            if let Some(date) = expiry {
+                lifecycle
+                    .expiry
+                    .get_or_insert_with(|| date.chars().take(TEXT_MAX).collect());
+            }
+        }
     }
 
     async fn ask(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -235,6 +270,11 @@ impl Listening {
             .unwrap_or_default();
         let is_http = uri.scheme_str() == Some("http");
         let for_store = is_for_store(&host, uri.path(), &self.bucket, self.host.as_deref());
+        let is_put = request.method() == Method::PUT;
+        let is_conditional = is_put && request.headers().contains_key(header::IF_NONE_MATCH);
+        let is_listing = uri
+            .query()
+            .is_some_and(|query| query.contains("list-type=") || query.contains("comp=list"));
         let sent = match request.extensions().get::<PacedBody>().cloned() {
             Some(body) => self.paced.send(request, body).await,
             None => self.inner.execute(request).await,
@@ -246,7 +286,11 @@ impl Listening {
         let status = response.status();
         if status.is_success() || status.is_informational() {
             self.known.answered.store(true, Relaxed);
-            return Ok(response);
+            if is_put {
+                self.known.incomplete.store(0, Relaxed);
+            }
+            self.note_lifecycle(response.headers());
+            return normalized(response, is_listing).await;
         }
         // object_store asks for a machine's credentials in two ways, and the 403 tells it which one works.
         if status.as_u16() < 400 || (!for_store && status.as_u16() == 403) {
@@ -258,6 +302,12 @@ impl Listening {
             parts.status.canonical_reason().unwrap_or_default(),
             &text(body).await,
         );
+        if is_conditional && parts.status == StatusCode::NOT_IMPLEMENTED {
+            answer.reason = Some(Reason::NoConditionalPuts);
+        }
+        if answer.text.contains("IncompleteBody") && self.known.incomplete.fetch_add(1, Relaxed) + 1 >= INCOMPLETE_MAX {
+            answer.verdict = Verdict::Full;
+        }
         if !for_store {
             // "Not found" from a service for credentials does not mean that an object is missing.
             if answer.verdict != Verdict::Later {
@@ -288,6 +338,20 @@ impl HttpService for Listening {
         request.headers_mut().insert("content-md5", body.digest().await?);
         self.ask(request).await
     }
+}
+
+/// Corrects a good response that object_store would refuse.
+async fn normalized(mut response: HttpResponse, is_listing: bool) -> Result<HttpResponse, HttpError> {
+    // `rclone serve s3` sends the right range with status 200. object_store still compares the range with the one it asked for.
+    if response.status() == StatusCode::OK && response.headers().contains_key(header::CONTENT_RANGE) {
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    }
+    if !is_listing {
+        return Ok(response);
+    }
+    let (parts, body) = response.into_parts();
+    let page = without_invalid_names(&String::from_utf8_lossy(&body.bytes().await?));
+    Ok(HttpResponse::from_parts(parts, page.into()))
 }
 
 async fn text(body: HttpResponseBody) -> String {
@@ -370,6 +434,42 @@ mod tests {
         ] {
             assert_eq!(judge(status, code), verdict, "{status} {code}");
         }
+    }
+
+    #[test]
+    fn the_cause_of_a_refusal_counts_and_not_its_status() {
+        use Reason::{Archived, Clock, Quota, ReadOnly, TooLarge};
+        use Verdict::{Denied, Full, Later, Refused};
+        for (status, code, message, verdict, reason) in [
+            (
+                403,
+                "AccessDenied",
+                "Forbidden: Bucket size quota is reached",
+                Full,
+                Some(Quota),
+            ),
+            (
+                403,
+                "AccessDenied",
+                "Cannot upload files, storage cap exceeded.",
+                Full,
+                Some(Quota),
+            ),
+            (400, "XMinioAdminBucketQuotaExceeded", "", Full, Some(Quota)),
+            (429, "", "Quota exceeded for requests", Later, None),
+            (500, "InternalError", "write: no space left on device", Full, None),
+            (500, "InternalError", "read-only file system", Denied, Some(ReadOnly)),
+            (403, "RequestTimeTooSkewed", "", Denied, Some(Clock)),
+            (403, "InvalidObjectState", "", Denied, Some(Archived)),
+            (409, "BlobArchived", "", Denied, Some(Archived)),
+            (413, "", "", Refused, Some(TooLarge)),
+            (403, "AccessDenied", "Access Denied.", Denied, None),
+        ] {
+            let answer = read_answer(status, "", &format!("<Code>{code}</Code><Message>{message}</Message>"));
+            assert_eq!((answer.verdict, answer.reason), (verdict, reason), "{answer}");
+        }
+        let page = read_answer(413, "Payload Too Large", "<html>\n<head>");
+        assert_eq!(page.to_string(), "413 Payload Too Large");
     }
 
     #[test]

@@ -21,6 +21,16 @@ pub struct Counters(Mutex<Counts>);
 pub(super) struct Counts {
     pub(super) traffic: Traffic,
     times: Times,
+    pub(super) lifecycle: Lifecycle,
+}
+
+/// What a bucket does with objects by itself, as the headers of its responses show.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Lifecycle {
+    /// It keeps versions, so a deletion frees no space.
+    pub has_versions: bool,
+    /// The day on which a rule deletes an object, in the store's words.
+    pub expiry: Option<String>,
 }
 
 /// Where requests of a kind are counted, and the time that they took.
@@ -82,6 +92,8 @@ pub struct Errors {
     pub malformed: u64,
     /// No permission.
     pub denied: u64,
+    /// Of those: the object is archived.
+    pub archived: u64,
     /// No space.
     pub full: u64,
     /// May work later.
@@ -120,6 +132,11 @@ impl Counters {
         self.now().traffic
     }
 
+    /// Takes what the responses have shown of the bucket since the last call.
+    pub fn take_lifecycle(&self) -> Lifecycle {
+        std::mem::take(&mut self.now().lifecycle)
+    }
+
     /// How long requests took.
     pub fn times(&self) -> Times {
         self.now().times
@@ -129,6 +146,7 @@ impl Counters {
     fn count_error(&self, error: &BackendError) -> &'static str {
         let mut now = self.now();
         let errors = &mut now.traffic.errors;
+        errors.archived += u64::from(error.is_archived());
         let (word, count) = match error {
             BackendError::NotFound(..) => ("missing", &mut errors.missing),
             BackendError::Exists(..) => ("exists", &mut errors.exists),

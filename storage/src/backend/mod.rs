@@ -15,6 +15,7 @@ mod answer;
 mod copies;
 mod file;
 mod flight;
+mod listing;
 mod memory;
 mod metered;
 mod object;
@@ -22,6 +23,7 @@ mod open;
 mod paced;
 mod probe;
 mod random;
+mod reason;
 mod relay;
 mod remote;
 mod renewal;
@@ -42,11 +44,12 @@ pub use copies::{Copies, Harm, KnownPacks, Member, PackRun, PartPut, Placed};
 pub use file::FileBackend;
 pub use flight::{Bounded, FlightBounds};
 pub use memory::Memory;
-pub use metered::{Counters, Metered, Times, Traffic};
+pub use metered::{Counters, Lifecycle, Metered, Times, Traffic};
 pub use object::ObjectBackend;
 pub use open::{OpenStore, Secret, StoreConfig, open};
 pub use paced::Paced;
 pub use probe::{Abilities, probe};
+pub use reason::Reason;
 pub use relay::{Pieces, Relay, Wanted};
 pub use renewal::Renewal;
 pub use retry::{RetryPolicy, Retrying, plan_retry};
@@ -171,6 +174,8 @@ pub trait Backend: Send + Sync + 'static {
     async fn length(&self, name: &str) -> Result<u64, BackendError>;
 
     /// Lists what lies below `prefix` (which ends with `/`), recursively, in no order. An empty or absent folder lists nothing.
+    ///
+    /// Foreign names that no other method would accept, such as `.DS_Store`, are left out.
     fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>>;
 
     /// Deletes an object; one that is not there is deleted already.
@@ -261,6 +266,13 @@ const PART_MAX: usize = 255;
 ///
 /// The first thing every store does with a name: nothing else stands between a name and a path.
 fn check_name(operation: &'static str, name: &str) -> Result<(), BackendError> {
+    match is_name(name) {
+        true => Ok(()),
+        false => Err(BackendError::refused(operation, name, "not a name of an object")),
+    }
+}
+
+fn is_name(name: &str) -> bool {
     let fits = |part: &str| {
         !part.is_empty()
             && part.len() <= PART_MAX
@@ -270,10 +282,7 @@ fn check_name(operation: &'static str, name: &str) -> Result<(), BackendError> {
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'.')
     };
-    if name.len() <= NAME_MAX && name.split('/').all(fits) {
-        return Ok(());
-    }
-    Err(BackendError::refused(operation, name, "not a name of an object"))
+    name.len() <= NAME_MAX && name.split('/').all(fits)
 }
 
 /// As [`check_name`] for a prefix: empty for all, else a name and a slash.

@@ -24,7 +24,7 @@ use super::metered::Counters;
 use super::renewal::Client;
 use super::retry::{Patience, Tries};
 use super::transport::PacedBody;
-use super::{Backend, BackendError, Listed, StoreConfig, check_name, check_prefix, delete_each, range_length};
+use super::{Backend, BackendError, Listed, StoreConfig, check_name, check_prefix, delete_each, is_name, range_length};
 use crate::throttle::{Direction, Pace};
 
 /// A prefix of a bucket.
@@ -74,7 +74,7 @@ impl ObjectBackend {
     fn listed(&self, prefix: &str, meta: &ObjectMeta) -> Option<Listed> {
         let name = meta.location.as_ref().strip_prefix(&self.prefix)?;
         let is_below = name.len() > prefix.len() && name.starts_with(prefix);
-        is_below.then(|| Listed {
+        (is_below && is_name(name)).then(|| Listed {
             name: name.to_owned(),
             length: meta.size,
         })

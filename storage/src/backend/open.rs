@@ -188,7 +188,8 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
                 "az" => remote::azure,
                 _ => remote::google,
             };
-            let client = Client::new(config, move |config| make(&bucket, config)).map_err(wrong)?;
+            let shared = Arc::clone(&counters);
+            let client = Client::new(config, move |config| make(&bucket, config, &shared)).map_err(wrong)?;
             let store = ObjectBackend::new(client, prefix, config, Arc::clone(&counters));
             stack(move |pace| store.paced(pace), config, bounds, &counters)
         }
@@ -271,9 +272,7 @@ impl Place {
                 bucket: host,
                 prefix: prefix(url.path()).map_err(wrong)?,
             }),
-            _ => Err(wrong(
-                "the URL of a store begins with file://, s3://, az://, gs:// or memory://",
-            )),
+            _ => Err(wrong("the URL of a store begins with file://, s3://, az:// or gs://")),
         }
     }
 }

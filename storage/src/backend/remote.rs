@@ -10,10 +10,10 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, Certificate, ClientConfigKey, ClientOptions, HeaderValue, ObjectStore, RetryConfig};
 use url::{Host, Url};
 
-use super::StoreConfig;
 use super::answer::Listener;
 use super::renewal::Stores;
 use super::tls::Trust;
+use super::{Counters, StoreConfig};
 
 /// How long to wait for a connection, apart from the answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -140,7 +140,7 @@ const S3_BATCH: usize = 1000;
 /// And one to Azure.
 const AZURE_BATCH: usize = 256;
 
-pub(super) fn s3(bucket: &str, config: &StoreConfig) -> Result<Stores, String> {
+pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<Stores, String> {
     let trust = Trust::read(config.ca_certificates.as_deref())?;
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
@@ -159,7 +159,7 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig) -> Result<Stores, String> {
             .with_endpoint(&endpoint)
             .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
-    builder = builder.with_http_connector(Listener::new(bucket, host, trust));
+    builder = builder.with_http_connector(Listener::new(bucket, host, trust, counters));
     if let Some(region) = &config.region {
         builder = builder.with_region(region);
     }
@@ -190,13 +190,13 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig) -> Result<Stores, String> {
     })
 }
 
-pub(super) fn azure(container: &str, config: &StoreConfig) -> Result<Stores, String> {
+pub(super) fn azure(container: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<Stores, String> {
     let trust = Trust::read(config.ca_certificates.as_deref())?;
     let mut builder = MicrosoftAzureBuilder::from_env()
         .with_container_name(container)
         .with_retry(no_retries())
         .with_client_options(client(config, &trust, "AZURE_")?)
-        .with_http_connector(Listener::new(container, None, trust));
+        .with_http_connector(Listener::new(container, None, trust, counters));
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
@@ -216,13 +216,13 @@ pub(super) fn azure(container: &str, config: &StoreConfig) -> Result<Stores, Str
     })
 }
 
-pub(super) fn google(bucket: &str, config: &StoreConfig) -> Result<Stores, String> {
+pub(super) fn google(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<Stores, String> {
     let trust = Trust::read(config.ca_certificates.as_deref())?;
     let mut builder = GoogleCloudStorageBuilder::from_env()
         .with_bucket_name(bucket)
         .with_retry(no_retries())
         .with_client_options(client(config, &trust, "GOOGLE_")?)
-        .with_http_connector(Listener::new(bucket, None, trust));
+        .with_http_connector(Listener::new(bucket, None, trust, counters));
     if let Some(endpoint) = &config.endpoint {
         builder = builder.with_base_url(endpoint);
     }

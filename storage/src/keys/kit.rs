@@ -35,6 +35,8 @@ pub struct RecoveryKit {
     pub header_hash: Option<[u8; 32]>,
     /// Where the vault is: URLs without credentials.
     pub stores: Vec<String>,
+    /// For people: how buckets among them are reached, a line each, such as `s3://b/main at https://s3.example.org, region eu`.
+    pub endpoints: Vec<String>,
     /// When it was made, RFC 3339.
     pub made_at: String,
     /// The secret of the kit's slot.
@@ -71,6 +73,9 @@ impl RecoveryKit {
         }
         for store in &self.stores {
             field("Store", store);
+        }
+        for endpoint in &self.endpoints {
+            field("Endpoint", endpoint);
         }
         field("Key slot", &self.slot);
         field("Made", &self.made_at);
@@ -155,6 +160,7 @@ impl RecoveryKit {
             slot: short("the key slot", field(text, "key slot").next(), super::SLOT_NAME_MAX * 4)?,
             header_hash,
             stores,
+            endpoints: field(text, "endpoint").take(STORES_MAX).map(str::to_owned).collect(),
             made_at: short("the time", field(text, "made").next(), SHORT_TEXT_MAX)?,
             secret: Key::from_bytes(*secret),
         })
@@ -256,6 +262,7 @@ mod tests {
 
     fn kit() -> RecoveryKit {
         RecoveryKit {
+            endpoints: Vec::new(),
             vault: VaultId([0x11; 16]),
             vault_name: String::from("main"),
             slot: String::from("recovery-kit"),

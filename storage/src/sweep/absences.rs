@@ -53,6 +53,11 @@ impl Absences {
         Ok(())
     }
 
+    /// Packs that a list calls good. The store should have them.
+    pub fn good(&self) -> impl Iterator<Item = PackId> {
+        self.0.values().flat_map(List::good)
+    }
+
     /// Whether it is right that the store does not have a pack: no point needs it, or what points need was moved.
     pub fn explain(&self, pack: PackId) -> bool {
         self.0.values().any(|list| list.explains_absence(pack))

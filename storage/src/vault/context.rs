@@ -1,6 +1,6 @@
 //! An open vault: its stores and its keys.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
@@ -26,6 +26,8 @@ pub struct Vault {
     /// The keys under which content is named.
     pub ids: IdKeys,
     copies: Option<Arc<Copies>>,
+    /// The first loss that somebody met and worked around.
+    loss: Arc<Mutex<Option<String>>>,
 }
 
 impl std::fmt::Debug for Vault {
@@ -48,6 +50,7 @@ impl Vault {
             keyring,
             ids,
             copies: None,
+            loss: Arc::default(),
         }
     }
 
@@ -76,7 +79,21 @@ impl Vault {
             keyring: self.keyring.clone(),
             ids: self.ids.clone(),
             copies: None,
+            loss: Arc::clone(&self.loss),
         }
+    }
+
+    /// Notes an error that its finder works around, if it means that the store has lost something.
+    pub fn note_loss(&self, object: &str, error: &crate::Error) {
+        if error.is_lost() {
+            let mut loss = self.loss.lock().unwrap_or_else(PoisonError::into_inner);
+            loss.get_or_insert_with(|| format!("{object}: {}", tresor_vocabulary::causes::chain(error)));
+        }
+    }
+
+    /// Takes the first loss that was noted. The job reports it, so that a verify finds the harmed points.
+    pub fn take_loss(&self) -> Option<String> {
+        self.loss.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     /// The same vault in its main store alone. There is everything that only one store has, and cycles delete there.

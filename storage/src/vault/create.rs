@@ -13,7 +13,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{join3, try_join};
+use futures::TryStreamExt as _;
+use futures::future::{join4, ready, try_join};
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 use super::claim::{Claimant, ListedClaim, claim_above, list_claims, next_number};
@@ -101,13 +102,15 @@ impl Prepared {
             slots,
         } = self;
         // The store may be far away, so it is asked all of this at once. Where a vault is, nothing else matters.
-        let (is_free, abilities, claims) = join3(
+        let (is_free, is_empty, abilities, claims) = join4(
             refuse_existing(backend, &spec.url),
+            refuse_remains(backend, &spec.url),
             fit(backend, &spec.url),
             list_claims(backend),
         )
         .await;
         is_free?;
+        is_empty?;
         let abilities = abilities?;
         let listed = claims?.listed;
 
@@ -180,15 +183,37 @@ impl Prepared {
 /// Reads the header of the vault at a place; its BLAKE3.
 ///
 /// # Errors
-/// [`VaultError::NoVault`] when there is none; those of the store and of [`Header::decode`].
+/// [`VaultError::NoVault`] when there is none, [`VaultError::HeaderGone`] if its data are left; those of the store and of [`Header::decode`].
 pub async fn open_header(backend: &dyn Backend, url: &str) -> Result<(Header, ObjectHash)> {
     let bytes = match backend.read(names::HEADER, HEADER_MAX).await {
         Ok(bytes) => bytes,
-        Err(BackendError::NotFound(..)) => return Err(VaultError::NoVault(url.to_owned()).into()),
+        Err(BackendError::NotFound(..)) => {
+            refuse_remains(backend, url).await?;
+            return Err(VaultError::NoVault(url.to_owned()).into());
+        }
         Err(error) => return Err(error).doing(|| format!("read the header of the vault at {url}")),
     };
     let header = Header::decode(&bytes).doing(|| format!("read the header of the vault at {url}"))?;
     Ok((header, header_hash(&bytes)))
+}
+
+/// Whether a folder has an object of a vault. Foreign names do not count.
+///
+/// # Errors
+/// Those of the store.
+pub async fn has_objects(backend: &dyn Backend, folder: &str) -> Result<bool> {
+    let mut known = backend
+        .list(folder)
+        .try_filter(|object| ready(names::is_known(&object.name)));
+    Ok(known.try_next().await.doing(|| format!("list {folder}"))?.is_some())
+}
+
+/// Refuses a place without a header that has data of a vault. An expiry rule deletes the header first, because it is the oldest object.
+async fn refuse_remains(backend: &dyn Backend, url: &str) -> Result<()> {
+    match try_join(has_objects(backend, names::POINTS), has_objects(backend, names::PACKS)).await? {
+        (false, false) => Ok(()),
+        _ => Err(VaultError::HeaderGone(url.to_owned()).into()),
+    }
 }
 
 async fn refuse_existing(backend: &dyn Backend, url: &str) -> Result<()> {

@@ -30,6 +30,9 @@ pub enum VaultError {
     /// There is no vault at that place.
     #[error("there is no vault at {0}")]
     NoVault(String),
+    /// That place has manifests or packs, but no header.
+    #[error("the vault at {0} still has data, but its header vault.pb is gone")]
+    HeaderGone(String),
     /// There is one already in that store; its id.
     #[error("there is already a vault ({1}) at {0}")]
     VaultExists(String, String),
@@ -77,7 +80,7 @@ impl VaultError {
     /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
-            Self::NoVault(..) | Self::NotThere(..) => Kind::Missing,
+            Self::NoVault(..) | Self::HeaderGone(..) | Self::NotThere(..) => Kind::Missing,
             Self::VaultExists(..) | Self::UnfitStore(..) | Self::Ambiguous(..) | Self::Name(..) => Kind::Invalid,
             Self::TakenOver(..) | Self::ClaimGone(..) => Kind::Fenced,
             Self::TooMany(..) => Kind::Corrupt,

@@ -29,7 +29,7 @@ pub const MOVED: &str = "moved/";
 pub const CYCLES: &str = "cycles/";
 
 /// Whether a vault has objects of such a name. Others belong to nobody.
-pub(crate) fn is_known(name: &str) -> bool {
+pub fn is_known(name: &str) -> bool {
     name == HEADER
         || parse_pack(name).is_some()
         || parse_index_segment(name).is_some()

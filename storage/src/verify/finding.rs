@@ -68,6 +68,7 @@ impl FindingKind {
             Error::While(_, source) => Self::of(source),
             Error::Format(error) => Some(Self::of_format(error)),
             Error::Backend(BackendError::NotFound(..)) => Some(Self::Missing),
+            Error::Backend(error) if error.is_archived() => Some(Self::Missing),
             Error::Backend(BackendError::Range(..)) => Some(Self::Truncated),
             Error::Backend(BackendError::TooLarge(..)) => Some(Self::Corrupt),
             Error::Backend(BackendError::Unavailable(..) | BackendError::Refused(..)) => Some(Self::Unreadable),

@@ -85,6 +85,7 @@ pub struct Target {
     id: VaultId,
     vault: Option<Arc<Vault>>,
     index: Option<Arc<dyn ChunkIndex>>,
+    archived: BTreeSet<PackId>,
 }
 
 impl Target {
@@ -95,6 +96,7 @@ impl Target {
             id,
             vault: None,
             index: None,
+            archived: BTreeSet::new(),
         }
     }
 
@@ -105,7 +107,14 @@ impl Target {
             id: vault.id,
             vault: Some(vault),
             index,
+            archived: BTreeSet::new(),
         }
+    }
+
+    /// These packs are listed, but nobody can read them ([`crate::survey::archived`]). They count as missing.
+    #[must_use]
+    pub fn with_archived(self, archived: BTreeSet<PackId>) -> Self {
+        Self { archived, ..self }
     }
 }
 
@@ -271,6 +280,13 @@ async fn list(scan: &mut Scan<'_>, options: &Options) -> Result<()> {
                 scan.read_lists().await?;
                 scan.read_segments().await?;
                 scan.judge_names().await?;
+                scan.find_good_packs().await?;
+                for pack in &scan.target.archived {
+                    scan.missing(
+                        Spot::Pack(*pack),
+                        "it is archived, and has to be restored before anybody can read it",
+                    );
+                }
             }
         }
         Scope::Pack(pack) => {

@@ -290,6 +290,19 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
+    /// Looks for packs that the newest list calls good. If a pack vanished together with its index segment, no other name shows the gap.
+    pub(super) async fn find_good_packs(&mut self) -> Result<()> {
+        let absences = self.absences.iter().filter(|_| !self.names.is_copy);
+        let unlisted = absences.flat_map(Absences::good);
+        let unlisted: Vec<PackId> = unlisted
+            .filter(|pack| self.names.pack_length(*pack).is_none())
+            .collect();
+        for pack in unlisted.into_iter().take(super::FINDINGS_MAX) {
+            self.find(Spot::Pack(pack), "the list of packs names it").await?;
+        }
+        Ok(())
+    }
+
     /// Which of the suspects made a recovery point: the clear headers of manifests say so.
     async fn finished(&self, suspects: &BTreeSet<Writer>) -> BTreeSet<Writer> {
         let backend = self.backend();

@@ -52,6 +52,7 @@ pub(super) fn recovery_kit(bytes: &[u8]) {
 
 pub(super) fn kit_sample(_: &mut Random) -> Vec<u8> {
     let kit = RecoveryKit {
+        endpoints: Vec::new(),
         vault: VAULT,
         vault_name: String::from("main"),
         slot: String::from("kit"),

@@ -173,6 +173,36 @@ impl Home<'_> {
 }
 
 #[test]
+fn a_store_without_a_free_byte_is_freed() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL, "a store without a free byte") else {
+        return;
+    };
+    let home = Home {
+        folder: &folder.path().join("home"),
+        disk: folder.path().join("web.img"),
+    };
+    home.verb(&[
+        "vault",
+        "create",
+        "main",
+        "--store",
+        &format!("file://{}", disk.0.join("vault").display()),
+    ]);
+    let made = [1, 2].map(|seed| home.back_up(seed).unwrap());
+    disk.fill();
+    home.forget(&made[..1]);
+    disk.fill();
+    let swept = home.verb(&SWEEP);
+    assert!(swept["bytes_freed"].as_u64().unwrap() >= (DISK / 2) as u64, "{swept}");
+    home.assert_restores(&made[1]);
+    // The data of the evicted packs are stored again.
+    std::fs::remove_file(disk.filler()).unwrap();
+    home.assert_restores(&home.back_up(1).unwrap());
+    home.verb(&["status", "--check"]);
+}
+
+#[test]
 fn a_store_that_takes_no_more_backups_frees_itself() {
     let folder = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL, "a store that is full") else {

@@ -468,8 +468,9 @@ fn without_fallback(expression: &str) -> &str {
 
 /// Numbers of panels, of several series their sum: while all is well, and from when on after a disk was emptied, packs were damaged, and a worker and a coordinator
 /// of three were killed.
-const TOLD: [(&str, f64, RangeInclusive<f64>); 14] = [
-    ("Tresor: is everything safe? / Safe", 2.0, 1.0..=1.0),
+const TOLD: [(&str, f64, RangeInclusive<f64>); 15] = [
+    ("Tresor: is everything safe? / Verdict", 1.0, 0.0..=0.0),
+    ("Tresor: is everything safe? / Safe", 2.0, 0.0..=0.0),
     ("Tresor: is everything safe? / Failing", 0.0, 1.0..=1.0),
     ("Tresor: is everything safe? / Damaged", 0.0, 1.0..=2.0),
     ("Tresor: is everything safe? / Coordinators to spare", 1.0, 0.0..=0.0),

@@ -12,7 +12,8 @@ use tresor_tests::random::Random;
 
 use super::chaos::number;
 use super::cluster::{Cluster, Place};
-use super::program::{first_release_or_skipped, start_from_now_on, until};
+use super::program::{first_release_or_skipped, start_from_now_on, until, until_for_good};
+use super::receiver::Receiver;
 use super::watch::files;
 
 const ITEMS: u64 = 5;
@@ -181,4 +182,38 @@ fn a_cluster_of_the_first_release_outlives_its_first_store() {
     for (point, bytes) in &points {
         cluster.assert_restores(point, "w1", bytes);
     }
+}
+
+#[test]
+#[ignore = "waits for notifications in real time: make test-long"]
+fn long_people_are_told_of_a_lost_store_and_a_lost_worker() {
+    let mut cluster = Cluster::start(1);
+    cluster.add_workers(&["w1", "w2"]);
+    cluster.make_vault();
+    let receiver = Receiver::start();
+    cluster.verb(&["notify", "add", "ops", "--webhook", &receiver.url]);
+    let far = format!("file://{}", cluster.text("far"));
+    cluster.verb(&["vault", "store", "add", "main", &far, "--region", "far", "--yes"]);
+    cluster.fill("web", 1, DISK);
+    cluster.job_is(cluster.begin_backup("web"), "done");
+    wait_until_whole(&cluster);
+    assert!(cluster.verb(&["status"]).to_string().contains("cluster.key"));
+    cluster.verb(&["cluster", "confirm-key"]);
+    assert!(!cluster.verb(&["status", "--check"]).to_string().contains("cluster.key"));
+
+    cluster.kill("w2");
+    std::fs::remove_dir_all(cluster.path("far")).unwrap();
+    until("the store is no longer called whole", || {
+        (cluster.verb(&["vault", "store", "list", "main"])["stores"][1]["state"] != "whole").then_some(())
+    });
+    assert_eq!(cluster.run(&["status", "--check"], &[]).code, 1);
+    let refused = cluster.run(
+        &["vault", "store", "remove", "main", "0", "--delete-data", "--yes"],
+        &[],
+    );
+    assert_eq!(refused.code, 6, "{refused}");
+    until_for_good("both are named", || {
+        let told = Value::from(receiver.of("failure")).to_string();
+        (told.contains(r#""kind":"store""#) && told.contains(r#""kind":"worker""#)).then_some(())
+    });
 }

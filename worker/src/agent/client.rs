@@ -374,6 +374,11 @@ impl<C: Channels> Coordinator for Client<C> {
         one_try!(self, CALL, doubt_store(message)).map(|v1::DoubtStoreResponse {}| ())
     }
 
+    async fn report_store(&self, report: &v1::ReportStoreRequest) -> Result<(), CallError> {
+        let message = report.clone();
+        one_try!(self, CALL, report_store(message)).map(|v1::ReportStoreResponse {}| ())
+    }
+
     async fn watch(&self, life: Life) -> Result<WatchStream, CallError> {
         let message = v1::WatchRequest {
             life: life.0.to_vec().into(),

@@ -30,7 +30,7 @@ use super::vaults::Meter;
 use super::wire::millis;
 use crate::control::catalogue::list_unsorted;
 use crate::control::lists::{LogLists, was_let_go};
-use crate::control::stores::{check_claims, set_back};
+use crate::control::stores::{check_all_claims, set_back};
 use crate::control::{Commit, Control, ControlError, OpenSession, Session};
 use crate::slots::{IndexUse, Routed};
 
@@ -39,6 +39,9 @@ pub(crate) struct LeaseControl {
     pub(super) vault: Arc<Vault>,
     pub(super) claim: ListedClaim,
     pub(super) lease: LeaseId,
+    pub(super) reports: super::store_reports::StoreReports,
+    /// What the lease knows to be damaged.
+    pub(super) damage: Arc<Damage>,
     pub(super) session: Session,
     /// What the log knew of the vault's lists when it gave the lease.
     pub(super) lists: LogLists,
@@ -63,7 +66,7 @@ pub(crate) struct LeaseControl {
 
 impl LeaseControl {
     pub(super) async fn check_claim(&self) -> Result<(), ControlError> {
-        check_claims(&self.vault, self.claim).await
+        check_all_claims(&self.vault, self.claim).await
     }
 
     /// ◆ A log that was put back to an older state of itself gives leases with numbers that it gave before. Then a catalogue of ours is later than this
@@ -164,6 +167,10 @@ impl LeaseControl {
         (counts, report): (Counts, v1::Report),
         point: PointId,
     ) -> Result<(), ControlError> {
+        self.reports.flush(Some(&self.vault)).await;
+        self.reports
+            .refuse_archived(&self.vault, &self.meter, &self.damage)
+            .await?;
         let completion = Completion {
             id: self.lease,
             session: self.session.session,

@@ -87,6 +87,9 @@ pub(crate) enum JobError {
     SamePlace(String, String),
     #[error("store {0} does not answer, and may be the same place, so nothing was deleted yet")]
     Undecided(String),
+    /// ◆ Nothing more is deleted there.
+    #[error("store {url} may have the last copy, so it is not emptied: {why}")]
+    LastCopy { url: String, why: String },
     #[error("an earlier job still uses the index of the vault")]
     IndexBusy,
     #[error("this worker cannot do a job of the kind {0}")]
@@ -101,7 +104,7 @@ impl JobError {
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Worker(e) => e.kind(),
-            Self::Lease(_) | Self::NotAsMade { .. } | Self::SamePlace(..) => Kind::Invalid,
+            Self::Lease(_) | Self::NotAsMade { .. } | Self::SamePlace(..) | Self::LastCopy { .. } => Kind::Invalid,
             Self::Refused { kind, .. } => *kind,
             Self::Call { source, .. } => source.kind(),
             Self::Header { .. } | Self::OtherVault { .. } | Self::Damaged { .. } => Kind::Corrupt,

@@ -16,6 +16,7 @@ use crate::apart::processes::Processes;
 use crate::control::ControlError;
 use crate::copies::CopyError;
 use crate::error::{WorkerError, cause};
+use crate::sweep::SweepError;
 
 /// Longest message and hint, bytes: chains of causes with names of objects in them have some hundred.
 const TEXT_MAX: usize = 1000;
@@ -145,15 +146,23 @@ fn hint(error: &JobError, (vault, url): (&str, &str), item: Option<&str>) -> Str
             "in a home, remove its folder `node`: the next backup makes a new one, which finds all points. In a cluster, stop all coordinators, and run `tresor cluster recover FOLDER --address HOST:PORT --accept-loss` with the newest of their folders",
         )),
         JobError::Worker(WorkerError::Home(error)) => error.hint(),
-        JobError::Worker(WorkerError::Storage(error)) => of_storage(error).map(String::from),
+        JobError::Worker(WorkerError::Storage(error) | WorkerError::Control(ControlError::Storage(error))) => {
+            of_storage(error).map(String::from)
+        }
+        JobError::LastCopy { url, .. } => Some(format!(
+            "mend the other stores, or take the removal back: `tresor vault store fill {vault} {url}`"
+        )),
+        JobError::Worker(WorkerError::Sweep(SweepError::StillFull(_))) => Some(format!(
+            "add space, or give up more points with `tresor point remove POINT --forget`; then run `tresor vault sweep {vault} --now` again"
+        )),
         JobError::NotAsMade { url, .. } => Some(format!(
             "run `tresor vault remove {vault}`, which keeps the data. In a cluster, keep the key file first, because the cluster deletes its copy of the key. Then run `tresor vault take-over {vault} --store {url}`: it takes the vault over with all its points, and the present writer can no longer write"
         )),
         JobError::SamePlace(url, _) => Some(format!(
             "take it out without its data: `tresor vault store remove {vault} {url}`"
         )),
-        JobError::Undecided(url) => Some(format!(
-            "if that store is gone for good, run `tresor vault store remove {vault} {url} --lost`"
+        JobError::Undecided(_) => Some(format!(
+            "wait until that store answers. If it is gone for good, take the removal back with `tresor vault store fill {vault} STORE`"
         )),
         JobError::Worker(WorkerError::Copy(CopyError::Emptied(url))) => Some(format!(
             "if its disk is not mounted, mount it. If the data are gone for good, run `tresor vault store remove {vault} {url} --lost`, and then add the store again"
@@ -198,6 +207,9 @@ fn of_machine(kind: Kind) -> Option<String> {
 }
 
 fn of_storage(error: &Error) -> Option<&'static str> {
+    if let Some(hint) = error.hint() {
+        return Some(hint);
+    }
     Some(match cause(error) {
         Error::Backend(BackendError::Denied { .. }) => {
             "check the credentials of the store on this worker, and their permissions"

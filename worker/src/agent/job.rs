@@ -10,9 +10,11 @@ use futures::FutureExt as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::damage::Damage;
+use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::backend::{Copies, OpenStore, Placed};
 use tresor_storage::ids::ClusterId;
 use tresor_storage::index::ChunkIndex;
+use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
@@ -28,6 +30,7 @@ use super::log::ASKED;
 use super::port::store::{StoreTask, StoreWork};
 use super::port::{CallError, Completion, Coordinator, Lease, Life, Outcome, Work};
 use super::progress::{Activity, Stage, Stop, StopCause};
+use super::store_reports::StoreReports;
 use super::vaults::{JobVault, Meter, Vaults};
 use super::wire::millis;
 use super::work::{self, Done};
@@ -74,6 +77,8 @@ pub(crate) struct Job {
     pub(crate) meter: OnceLock<Meter>,
     /// The stores of the vault, if it has several.
     pub(crate) copies: OnceLock<Arc<Copies>>,
+    /// The vault, once it is open.
+    pub(crate) opened: OnceLock<Arc<Vault>>,
     /// As [`JobVault::keyed_by`].
     pub(crate) keyed_by: OnceLock<BTreeSet<u16>>,
 }
@@ -101,6 +106,16 @@ impl Job {
         }
     }
 
+    pub(crate) fn reports(&self) -> StoreReports {
+        StoreReports {
+            coordinator: Arc::clone(&self.coordinator),
+            vaults: Arc::clone(&self.vaults),
+            vault: self.lease.vault.id,
+            url: self.lease.vault.url.clone(),
+            give_up: self.give_up.clone(),
+        }
+    }
+
     /// Waits for `work` unless the job is stopped before; for what no pipeline steers.
     pub(crate) async fn unless_stopped<T, E: Into<JobError>>(
         &self,
@@ -114,6 +129,7 @@ impl Job {
         let (id, vault) = (self.lease.id.job, &self.lease.vault);
         let opening = self.vaults.open_with(id, vault, self.relayed(), &self.meter);
         let vault = Box::pin(self.unless_stopped(opening)).await?;
+        let _ = self.opened.set(Arc::clone(&vault.vault));
         if let Some(copies) = vault.vault.copies() {
             let _ = self.copies.set(Arc::clone(copies));
             let _ = self.keyed_by.set(vault.keyed_by.clone());
@@ -267,6 +283,8 @@ impl Job {
                 start_epoch: self.lease.start_epoch,
             },
             lists: vault.lists.clone(),
+            reports: self.reports(),
+            damage: Arc::clone(&vault.damage),
             newest: newest.collect(),
             pins,
             findings: self.lease.findings,
@@ -307,6 +325,12 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
             what.unwrap_or_else(|| String::from("without a message")),
         ))
     });
+    // Whoever waits for the job asks for the verdict as soon as it has ended.
+    job.reports().flush(job.opened.get().map(Arc::as_ref)).await;
+    if result.is_err() && job.meter.get().is_some_and(Meter::has_met_archived) {
+        let suspicion = Finding::Suspicion(String::from("a job met archived objects"));
+        job.reports().offer(&job.lease.vault.url, suspicion).await;
+    }
     let ended = match result {
         Ok(Done::Committed) => {
             tracing::info!("the attempt succeeded");

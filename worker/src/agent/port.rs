@@ -385,6 +385,8 @@ pub struct Beat {
     pub ended: Vec<JobId>,
     /// Those of them that the log does not know, or no more.
     pub unknown: Vec<JobId>,
+    /// Stores whose claims the worker is to read now.
+    pub claim_checks: Vec<v1::ClaimCheck>,
 }
 
 /// The good end of an attempt.
@@ -637,6 +639,9 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// Says that a store of the lease's vault may lack something that the log believes to be there, and where damage was found in it.
     async fn doubt_store(&self, lease: LeaseId, store: u16, why: &str, damage: &Damage) -> Result<(), CallError>;
+
+    /// Reports what this worker has found out about a store.
+    async fn report_store(&self, report: &v1::ReportStoreRequest) -> Result<(), CallError>;
 
     /// What concerns all work of the process, as it changes.
     async fn watch(&self, life: Life) -> Result<WatchStream, CallError>;

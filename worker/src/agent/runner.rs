@@ -24,8 +24,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::pauses::Backoff;
 
 use super::calls::{self, PAUSES};
-use super::config::{AgentConfig, PERMITS_MAX};
-use super::error::AgentError;
+use super::config::AgentConfig;
 use super::failure::Failure;
 use super::job::{self, Job};
 use super::lease::LeaseClock;
@@ -35,15 +34,11 @@ use super::progress::StopCause;
 use super::running::{Ended, Leaving, Running};
 use super::vaults::Vaults;
 use crate::apart::processes::{Over, Processes};
-use crate::files;
 use crate::helpers::Desk;
-use crate::home::Stores;
-use crate::home::lock::{Holder, Lock};
 use crate::limits::{Limits, PENDING_PAUSE};
 use crate::live::discover;
-use crate::metrics::Sources;
+use crate::slots::Slots;
 use crate::slots::watch::follow;
-use crate::slots::{Slots, Works};
 
 /// Longest wait for work in one call; also never longer than a third of a lease, which counts from the request.
 const POLL: Duration = Duration::from_secs(20);
@@ -57,75 +52,6 @@ const LOGS_MAX: usize = 64;
 const LOGS_LEAVING: Duration = Duration::from_secs(3);
 /// How long, at a stop, the ends of attempts may take to be heard: a new leader is there within seconds.
 const LEAVING: Duration = Duration::from_secs(15);
-
-/// Works for a cluster until `shutdown`. Then it starts no new job. It ends the running ones after
-/// [`AgentConfig::finish_time`] and reports them, so that other workers get them at once.
-///
-/// # Errors
-/// [`AgentError`], only before it begins: nothing that a coordinator does or does not do ends it.
-pub async fn run(
-    config: AgentConfig,
-    coordinator: impl Coordinator,
-    stores: Arc<dyn Stores>,
-    shutdown: CancellationToken,
-) -> Result<(), AgentError> {
-    if !(1..=PERMITS_MAX).contains(&config.permits) {
-        return Err(AgentError::Permits {
-            permits: config.permits,
-            max: PERMITS_MAX,
-        });
-    }
-    let unusable = |source| AgentError::Folder {
-        path: config.folder.clone(),
-        source,
-    };
-    files::make_folder(&config.folder).map_err(unusable)?;
-    let lock = Lock::take(
-        &config.folder.join("lock"),
-        &Holder::this("worker start"),
-        Duration::ZERO,
-    );
-    let _lock = lock.map_err(unusable)?;
-    let limits = Arc::new(Limits::new(Instant::now()));
-    let processes = Arc::new(Processes::open(&config.folder).map_err(unusable)?);
-    let metrics = Arc::clone(&config.metrics);
-    let stores = (stores, config.reach());
-    let vaults = Vaults::new(&config.folder, stores, Arc::clone(&limits), Arc::clone(&metrics));
-    let vaults = Arc::new(vaults.map_err(unusable)?);
-    let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
-    let desk = Desk::new(if config.jobs { config.permits } else { 0 });
-    let (mut beside, stop) = (JoinSet::new(), CancellationToken::new());
-    let slots = match &config.slots {
-        None => None,
-        Some(slots) => {
-            let works = Works {
-                coordinator: Arc::clone(&coordinator),
-                vaults: Arc::clone(&vaults),
-                desk: desk.clone(),
-                effort: config.effort,
-            };
-            let started = Slots::start(slots, &config.folder, works, &mut beside, &stop).await;
-            Some(Arc::new(started.map_err(AgentError::Slots)?))
-        }
-    };
-    let attached = metrics.attached(Sources {
-        vaults: Arc::clone(&vaults),
-        slots: slots.clone(),
-        identity: config.slots.as_ref().map(|slots| slots.identity.clone()),
-        permits: config.permits,
-        region: config.region.clone(),
-        version: config.version.clone(),
-    });
-    beside.spawn(Arc::clone(&metrics).look_at_disks(config.folder.clone(), stop.clone()));
-    let agent = Agent::new(config, coordinator, vaults, limits, slots, desk, processes);
-    Box::pin(agent.run(shutdown)).await;
-    // The look at disks may stop now, because its answer would come too late.
-    drop(attached);
-    // Serve other workers until the last job has ended. Then close the databases, and release the lock last.
-    stop.cancel();
-    while beside.join_next().await.is_some() {}
-    Ok(())
-}
 
 enum Event {
     Registered(Result<Registered, CallError>),
@@ -154,7 +80,7 @@ struct Timetable {
     upkeep: Instant,
 }
 
-struct Agent {
+pub(super) struct Agent {
     config: AgentConfig,
     coordinator: Arc<dyn Coordinator>,
     vaults: Arc<Vaults>,
@@ -193,7 +119,7 @@ struct Agent {
 }
 
 impl Agent {
-    fn new(
+    pub(super) fn new(
         config: AgentConfig,
         coordinator: Arc<dyn Coordinator>,
         vaults: Arc<Vaults>,
@@ -239,7 +165,7 @@ impl Agent {
         }
     }
 
-    async fn run(mut self, shutdown: CancellationToken) {
+    pub(super) async fn run(mut self, shutdown: CancellationToken) {
         let limits = Arc::clone(&self.limits);
         loop {
             self.config.metrics.turn();
@@ -554,6 +480,7 @@ impl Agent {
             own_claim: OnceLock::new(),
             meter: OnceLock::new(),
             copies: OnceLock::new(),
+            opened: OnceLock::new(),
             keyed_by: OnceLock::new(),
             lease,
         };
@@ -597,7 +524,7 @@ impl Agent {
 
     fn beaten(&mut self, sent: Instant, named: &[LeaseId], answer: Result<Beat, CallError>, now: Instant) {
         let beat = self.terms.as_ref().map_or(POLL_PAUSE, |terms| terms.beat);
-        let answer = match answer {
+        let mut answer = match answer {
             Ok(answer) => answer,
             Err(CallError::Refused {
                 kind: Kind::Fenced,
@@ -617,6 +544,11 @@ impl Agent {
         };
         if let Some(over) = Over::of(&answer) {
             self.logs.spawn(Arc::clone(&self.processes).end_all(over));
+        }
+        for check in std::mem::take(&mut answer.claim_checks) {
+            let (coordinator, vaults) = (Arc::clone(&self.coordinator), Arc::clone(&self.vaults));
+            // Nobody waits for it when the worker stops. It ends by its own timeout.
+            tokio::spawn(super::store_reports::check_claim(coordinator, vaults, check));
         }
         self.config.metrics.note_beat(answer.drained);
         self.beating.reset();

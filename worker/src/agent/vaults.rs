@@ -20,7 +20,9 @@ use tracing::Instrument as _;
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
 use tresor_storage::FormatError;
-use tresor_storage::backend::{Backend, BackendError, Copies, Counters, KnownPacks, Member, OpenStore, Traffic};
+use tresor_storage::backend::{
+    Backend, BackendError, Copies, Counters, KnownPacks, Lifecycle, Member, OpenStore, Traffic,
+};
 use tresor_storage::chunk::Profile;
 use tresor_storage::index::{ByList, ChunkIndex, IndexError, Stamp};
 use tresor_storage::keys::{ObjectHash, Opened, Unlock};
@@ -138,6 +140,12 @@ impl Meter {
         Self(stores.collect())
     }
 
+    /// Whether a store has refused to read an archived object since the job began.
+    pub(crate) fn has_met_archived(&self) -> bool {
+        let mut stores = self.0.iter();
+        stores.any(|(counters, before)| counters.snapshot().errors.archived > before.errors.archived)
+    }
+
     pub(crate) fn requests(&self) -> Requests {
         let mut requests = Requests::default();
         for (counters, before) in &self.0 {
@@ -221,11 +229,41 @@ impl Vaults {
 
     /// The store at a URL. With `create`, a local folder is made if need be. A folder has a minute to answer, and holds up nobody else meanwhile.
     pub(crate) async fn opened(&self, url: &str, create: bool) -> Result<OpenStore, JobError> {
-        let (stores, place) = (Arc::clone(&self.stores), url.to_owned());
-        let opened = alone(move || stores.open(&place, create)).await;
-        let store = opened.map_err(|error| BackendError::Unavailable("open", url.to_owned(), error.into()))??;
+        let store = self.open(url, create).await?;
         self.metrics.add_store(&store.url, &store.counters);
         Ok(store)
+    }
+
+    /// As [`Self::opened`], for a few requests that the metrics do not count.
+    pub(crate) async fn opened_apart(&self, url: &str) -> Result<OpenStore, JobError> {
+        self.open(url, false).await
+    }
+
+    async fn open(&self, url: &str, create: bool) -> Result<OpenStore, JobError> {
+        let (stores, place) = (Arc::clone(&self.stores), url.to_owned());
+        let opened = alone(move || stores.open(&place, create)).await;
+        Ok(opened.map_err(|error| BackendError::Unavailable("open", url.to_owned(), error.into()))??)
+    }
+
+    /// A store whose claims are read every few seconds. A bucket keeps its connection. A folder is opened anew, so that a missing mount shows.
+    pub(crate) async fn opened_for_claims(&self, vault: VaultId, url: &str) -> Result<OpenStore, JobError> {
+        if url.starts_with("file:") {
+            return self.opened_apart(url).await;
+        }
+        let entry = Arc::clone(lock(&self.entries).entry(vault).or_default());
+        self.shared(&entry, url.to_owned()).await
+    }
+
+    /// Takes what the stores of a vault have shown of their lifecycle rules since the last call, by URL.
+    pub(crate) fn take_lifecycles(&self, vault: VaultId) -> Vec<(String, Lifecycle)> {
+        let Some(entry) = lock(&self.entries).get(&vault).cloned() else {
+            return Vec::new();
+        };
+        let stores = lock(&entry.stores);
+        let seen = stores
+            .iter()
+            .map(|(url, store)| (url.clone(), store.counters.take_lifecycle()));
+        seen.filter(|(_, seen)| *seen != Lifecycle::default()).collect()
     }
 
     /// Whoever needs the store next opens it anew: this one holds its folder open, and does not see a disk that is mounted there later.

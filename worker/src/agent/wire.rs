@@ -360,6 +360,7 @@ pub(super) fn beat(
             .collect(),
         apart: Vec::new(),
         unfinished: Vec::new(),
+        checks_claims: true,
     }
 }
 
@@ -379,6 +380,7 @@ pub(super) fn beat_answer(message: v1::BeatResponse) -> Beat {
         },
         ended: message.ended.into_iter().map(JobId).collect(),
         unknown: message.unknown.into_iter().map(JobId).collect(),
+        claim_checks: message.claim_checks,
     }
 }
 

@@ -116,6 +116,7 @@ impl DiskContext {
             Ok(child) => child,
             Err(error) => {
                 tracing::warn!(disk = %self.disk, segment, error = chain(&error), "cannot read the parent's recipe; reading the segment as new");
+                self.reader.vault().note_loss("the recipe of the newest point", &error);
                 None
             }
         }
@@ -131,6 +132,7 @@ impl DiskContext {
             Ok((leaf, _)) => Some(leaf),
             Err(error) => {
                 tracing::warn!(disk = %self.disk, segment, error = chain(&error), "cannot read the parent's leaf; reading the segment as new");
+                self.reader.vault().note_loss("the recipe of the newest point", &error);
                 None
             }
         }

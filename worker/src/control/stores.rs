@@ -3,8 +3,11 @@
 //! A vault with one store is the simple case of each of these.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{try_join, try_join_all};
+use tokio::time::timeout;
 use tresor_storage::backend::{Backend, BackendError, Copies};
 use tresor_storage::ids::PackId;
 use tresor_storage::manifest::Manifest;
@@ -15,6 +18,9 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::{ControlError, fenced};
 use crate::error::cause;
+
+/// How long a backup waits for the claims of a store to which it does not write.
+const REPLICA_CLAIMS_MAX: Duration = Duration::from_secs(2);
 
 /// Checks that no claim outranks ours, in any store to which this attempt writes.
 ///
@@ -45,6 +51,31 @@ pub async fn check_claims(vault: &Vault, ours: ListedClaim) -> Result<(), Contro
             Err(nowhere("look at", names::CLUSTER, why).into())
         }
     }
+}
+
+/// As [`check_claims`], and also in the stores to which this attempt does not write.
+///
+/// ◆ Another site takes the vault over in its own store, which only follows here. It never learns of later backups, so none may be acknowledged. A store that does not
+/// answer stops no backup. The leader has its claims read again and again, and the log refuses commits as soon as a higher one shows.
+///
+/// # Errors
+/// As [`check_claims`].
+pub(crate) async fn check_all_claims(vault: &Vault, ours: ListedClaim) -> Result<(), ControlError> {
+    let members = vault.copies().map(|copies| copies.members()).unwrap_or_default();
+    let checks = members.iter().filter(|member| !member.writes).map(|member| async move {
+        match timeout(
+            REPLICA_CLAIMS_MAX,
+            check_standing(member.backend.as_ref(), vault.id, ours),
+        )
+        .await
+        {
+            Ok(Err(error)) if is_taken_over(&error) => Err(fenced(error)),
+            _ => Ok(()),
+        }
+    });
+    try_join(check_claims(vault, ours), try_join_all(checks))
+        .await
+        .map(drop)
 }
 
 fn is_taken_over(error: &Error) -> bool {

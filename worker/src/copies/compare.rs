@@ -61,7 +61,11 @@ impl Copier<'_> {
             // No other store is whole, so there is nothing to compare with.
             return Ok(());
         }
-        let logged = self.logged().await?;
+        let mut logged = self.logged().await?;
+        let is_known = |point: PointId| logged.points.contains_key(&point) || logged.given_up.contains(&point);
+        if Box::pin(self.save_branch_points(&is_known)).await? {
+            logged = self.logged().await?;
+        }
         let main = Vault::in_main(&self.engine.vault);
         let compared = compare(main.backend.as_ref(), self.target()).await?;
         let (main_lacks, lacks) = (compared.one_lacks, compared.other_lacks);

@@ -8,7 +8,7 @@ use tresor_storage::Doing as _;
 use tresor_storage::backend::BackendError;
 use tresor_storage::copy::{Copy, Sources};
 use tresor_storage::ids::{ListId, PackId, Writer};
-use tresor_storage::sweep::{List, Moved, Names, Standing, read_moved};
+use tresor_storage::sweep::{List, Moved, Names, Standing, read_moved, read_names};
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
@@ -17,11 +17,13 @@ use super::{Copier, LOOKS, names_in};
 use crate::agent::port::LoggedPoint;
 use crate::agent::port::sweep::ItemShare;
 use crate::backup::writer_of;
-use crate::control::ControlError;
 use crate::control::catalogue::read_newest;
 use crate::control::stores::is_there;
+use crate::control::{ControlError, manifests};
 use crate::error::WorkerError;
-use crate::sweep::deleting::{BATCH, Leading, Place, delete_all, lead_on, outdated, still_needed, unneeded};
+use crate::sweep::deleting::{
+    BATCH, Leading, Place, delete_all, delete_packs, lead_on, outdated, still_needed, unneeded,
+};
 
 #[async_trait]
 impl Place for Copier<'_> {
@@ -205,6 +207,38 @@ impl Copier<'_> {
         delete_all(place, &rest).await?;
         self.reached.swept = at;
         Ok(())
+    }
+
+    /// Deletes gone packs in a store that is too full to get what it lacks. Needs no put. Returns whether any went.
+    ///
+    /// ◆ A pack stays if a point that this store shows needs it. Points that it does not show yet may need one that goes. So the log first hears that packs were
+    /// passed over, and the store shows no further point before it has what the list moved.
+    pub(super) async fn make_room(&mut self) -> Result<bool, WorkerError> {
+        let Some(counted) = self.list.as_ref().filter(|_| !self.keeps) else {
+            return Ok(false);
+        };
+        let (at, there) = (counted.at, read_names(&self.there).await?);
+        let mut packs = crate::sweep::deleting::gone(&counted.list, &there);
+        if packs.is_empty() {
+            return Ok(false);
+        }
+        self.delete_given_up().await?;
+        let mut needed = self.needed(&self.there);
+        for name in names_in(self.target(), names::POINTS).await? {
+            let (manifest, _) = manifests::read(&self.there, &name).await?;
+            for pack in needed.by(&manifest).await? {
+                packs.remove(&pack);
+            }
+        }
+        let kept = still_needed(&self.there, &self.engine.damage, packs.keys().copied()).await?;
+        packs.retain(|pack, _| !kept.contains(pack));
+        if packs.is_empty() {
+            return Ok(false);
+        }
+        self.reached.passed = self.reached.passed.max(at);
+        self.report().await?;
+        delete_packs(self, &packs).await?;
+        Ok(true)
     }
 
     /// Deletes manifests of points that were given up. The log keeps such a point until each store has said so.

@@ -11,6 +11,7 @@
 //! 3. A store deletes only when it has everything up to the newest list, and has what was moved (`lists`).
 //! 4. If a pack is lost, nothing is deleted: the pack may have had what was moved out of another one.
 
+mod branches;
 mod compare;
 mod harmed;
 mod lists;
@@ -132,6 +133,12 @@ pub enum CopyError {
     /// A cycle has deleted something since the job began. The next attempt knows of that.
     #[error("pack {0} was deleted while the store was compared")]
     Changed(PackId),
+    /// The next attempt may have room.
+    #[error("store {0} was full, so packs that no point needs were deleted there first")]
+    MadeRoom(String),
+    /// A cycle ran while a point was stored anew, and may not have spared its packs.
+    #[error("a cycle ran while point {0} of another site was saved")]
+    Overtaken(PointId),
     /// Another job has mended its data since this one began. The next attempt copies it.
     #[error("point {0} was damaged in all stores, and is whole again")]
     Whole(PointId),
@@ -171,11 +178,14 @@ async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<Copied, Worker
     // Perhaps only a lost store has the newest list. Then the copy goes on when the log has chosen another main store.
     copier.read_list().await?;
     copier.look_for_damaged().await?;
-    match engine.store.standing {
-        StoreStanding::New | StoreStanding::Doubted => copier.compare().await?,
-        StoreStanding::Counts | StoreStanding::Drained | StoreStanding::Going => copier.mend(BTreeSet::new()).await?,
+    if let Err(error) = Box::pin(copier.fill()).await {
+        // A full store deletes first, and the next attempt fills it.
+        let is_full = error.kind() == Kind::Full && engine.store.standing == StoreStanding::Counts;
+        return Err(match is_full && Box::pin(copier.make_room()).await? {
+            true => CopyError::MadeRoom(engine.store.url.clone()).into(),
+            false => error,
+        });
     }
-    copier.work_off().await?;
     copier.delete().await?;
     copier.bring_catalogue().await?;
     copier.said().await
@@ -238,6 +248,15 @@ impl<'a> Copier<'a> {
             harmed: Harmed::default(),
             mended: Damage::default(),
         })
+    }
+
+    /// Brings everything that the store lacks.
+    async fn fill(&mut self) -> Result<(), WorkerError> {
+        match self.engine.store.standing {
+            StoreStanding::New | StoreStanding::Doubted => self.compare().await?,
+            StoreStanding::Counts | StoreStanding::Drained | StoreStanding::Going => self.mend(BTreeSet::new()).await?,
+        }
+        self.work_off().await
     }
 
     /// Reads the newest list of packs that counts, unless that was done.
@@ -453,6 +472,14 @@ impl<'a> Copier<'a> {
 
     /// ◆ A cycle may have let a pack go since the lease was given. Then the pack is not lost, and the next lease knows why it is not there.
     async fn check_list_is_newest(&self, pack: PackId) -> Result<(), WorkerError> {
+        match self.has_newer_list().await? {
+            true => Err(CopyError::Changed(pack).into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether a cycle has begun to delete by a list that the lease does not know.
+    async fn has_newer_list(&self) -> Result<bool, WorkerError> {
         // A catalogue names a list before anything is deleted by it.
         let named = read_newest(&Vault::in_main(&self.engine.vault)).await?.catalogue.list;
         let (known, ours) = (
@@ -465,10 +492,7 @@ impl<'a> Copier<'a> {
                 |known: ListId| named.cluster == ours && (known.cluster != ours || named.begin > known.begin);
             known.is_none_or(is_later)
         };
-        match named.as_ref().is_some_and(is_newer) {
-            true => Err(CopyError::Changed(pack).into()),
-            false => Ok(()),
-        }
+        Ok(named.as_ref().is_some_and(is_newer))
     }
 
     /// ◆ No store has this pack whole. It may have had what was moved out of another one, so nothing is deleted now.
@@ -525,8 +549,11 @@ fn has_newer(there: &[RevisionObject], known: &str) -> bool {
     there.iter().any(|revision| number(&revision.name) > number(known))
 }
 
-/// The names in a folder.
+/// The names in a folder, without foreign ones.
 async fn names_in(backend: &dyn Backend, folder: &str) -> Result<BTreeSet<String>, WorkerError> {
-    let names = backend.list(folder).map_ok(|object| object.name).try_collect();
+    let listed = backend.list(folder).map_ok(|object| object.name);
+    let names = listed
+        .try_filter(|name| std::future::ready(names::is_known(name)))
+        .try_collect();
     Ok(names.await.doing(|| format!("list {folder}"))?)
 }

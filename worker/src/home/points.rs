@@ -84,7 +84,7 @@ pub struct DamagedObject {
 pub struct Points {
     /// The points, newest first; removed ones are marked.
     pub points: Vec<KnownPoint>,
-    /// What cannot be read: manifests, newer catalogues, and names that are nobody's. The first 1000.
+    /// What cannot be read: manifests and newer catalogues. The first 1000.
     pub damaged: Vec<DamagedObject>,
     /// How many cannot be read.
     pub damaged_total: usize,
@@ -131,7 +131,9 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
         if manifests.len() >= POINTS_MAX {
             return Err(VaultError::TooMany(names::POINTS, POINTS_MAX).into());
         }
-        manifests.push(object.name);
+        if names::parse_point(&object.name).is_some() {
+            manifests.push(object.name);
+        }
     }
     let reads = manifests.into_iter().map(|name| async move {
         let read = read_manifest(vault, &name).await;

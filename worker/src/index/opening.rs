@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use tresor_proto::damage::Damage;
 use tresor_storage::backend::BackendError;
 use tresor_storage::ids::{ChunkId, Location, PackId};
-use tresor_storage::index::rebuild::{Report, Target, rebuild};
+use tresor_storage::index::rebuild::{Loss, Report, Target, rebuild};
 use tresor_storage::index::rocks::Load;
 use tresor_storage::index::{ByList, ChunkIndex as _, IndexError, RocksIndex, Stamp};
 use tresor_storage::sweep::{List, Standing};
@@ -80,6 +80,9 @@ pub(crate) async fn open(
         list: list.clone(),
     };
     let mut report = rebuild(vault, &recording, progress).await.doing(doing)?;
+    for finding in report.findings.iter().filter(|finding| finding.loss != Loss::Nothing) {
+        vault.note_loss(&finding.object, &finding.error);
+    }
     let Recording { load, last, .. } = recording;
     let mut witnesses = last.into_inner();
     if let Some(segment) = report.witness.take() {

@@ -32,7 +32,7 @@ use crate::damage::by_pack;
 use crate::error::WorkerError;
 
 /// The store in which the cycle deletes.
-struct Main<'a> {
+pub(super) struct Main<'a> {
     engine: &'a SweepEngine,
     here: Arc<Vault>,
 }
@@ -50,7 +50,7 @@ impl Place for Main<'_> {
 
 impl<'a> Main<'a> {
     /// ◆ In other stores the copy jobs delete, as soon as they have what was moved.
-    fn of(engine: &'a SweepEngine) -> Self {
+    pub(super) fn of(engine: &'a SweepEngine) -> Self {
         let here = Vault::in_main(&engine.vault);
         Self { engine, here }
     }

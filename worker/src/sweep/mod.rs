@@ -11,6 +11,7 @@
 mod copy;
 mod delete;
 pub(crate) mod deleting;
+mod evict;
 mod found;
 mod list;
 mod mark;
@@ -29,6 +30,7 @@ use tresor_storage::sweep::List;
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::{ListedClaim, put_fence};
 use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::human;
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::rule::{Rule, holds};
 
@@ -40,6 +42,7 @@ use crate::control::{ControlError, Session};
 use crate::error::WorkerError;
 use crate::home::{PROGRAM, now};
 
+pub(crate) use evict::{Evictor, evict};
 pub use found::Found;
 pub(crate) use found::read as read_found;
 pub use taken::{given_up_by_former, list_of_former, points_of_former};
@@ -108,6 +111,9 @@ pub enum SweepError {
     /// A manifest of a point that the log does not know, and that the main store lacks.
     #[error("{0}, of a point that the cluster does not know, is only in another store, which has to be compared first")]
     Elsewhere(String),
+    /// The store takes no object, although so many bytes were deleted.
+    #[error("the store is still full after {} were deleted, which no point needed", human::size(*.0))]
+    StillFull(u64),
     /// The store lets nobody delete.
     #[error(
         "the store gives no permission to delete objects; if it locks them for a time, let packs stay for that time with --min-age"
@@ -121,6 +127,7 @@ impl SweepError {
         match self {
             Self::Lacks(_) | Self::NotKept(_) | Self::Unreadable(_) => Kind::Corrupt,
             Self::Undeletable => Kind::Denied,
+            Self::StillFull(_) => Kind::Full,
             Self::Elsewhere(_) => Kind::Retry,
         }
     }

@@ -44,6 +44,7 @@ pub fn points_of_former<'a>(
         Found::Unreadable | Found::Gone => true,
     };
     let manifests = vault.backend.list(names::POINTS).map_err(Error::from);
+    let manifests = manifests.try_filter(|object| future::ready(names::parse_point(&object.name).is_some()));
     let reads = manifests.map(move |object| async move {
         match object {
             Ok(object) => found::read(vault, catalogue, object.name).await,

@@ -6,7 +6,7 @@ mod status;
 mod token;
 
 use serde_json::json;
-use tresor_proto::v1::{ConfirmClockRequest, ListCoordinatorsRequest};
+use tresor_proto::v1::{ConfirmClockRequest, ConfirmKeyCopyRequest, ListCoordinatorsRequest};
 
 use crate::app::App;
 use crate::args::{ApiTokenVerb, ClusterVerb, JoinTokenVerb, YesArgs};
@@ -26,11 +26,21 @@ pub(crate) async fn run(app: &App, verb: ClusterVerb) -> Result<Answer, CliError
         ClusterVerb::ApiToken(ApiTokenVerb::List) => token::list(app, token::API).await,
         ClusterVerb::ApiToken(ApiTokenVerb::Revoke(args)) => token::revoke(app, token::API, args.id).await,
         ClusterVerb::ConfirmClock(args) => confirm_clock(app, &args).await,
+        ClusterVerb::ConfirmKey => confirm_key(app).await,
         ClusterVerb::Backup(args) => Box::pin(backup::run(app, &args)).await,
         ClusterVerb::Restore(args) => Box::pin(restore::restore(app, args)).await,
         ClusterVerb::Recover(args) => Box::pin(restore::recover(app, args)).await,
         ClusterVerb::VaultKey(args) => Box::pin(restore::vault_key(app, &args)).await,
     }
+}
+
+async fn confirm_key(app: &App) -> Result<Answer, CliError> {
+    let cluster = app.need_cluster("cluster confirm-key")?;
+    let confirmed = cluster.confirm_key_copy(ConfirmKeyCopyRequest::default()).await;
+    confirmed.doing(|| String::from("could not confirm the copy of cluster.key"))?;
+    Ok(app.screen.answer(&json!({"confirmed": true}), || {
+        String::from("noted that cluster.key has a copy apart from the coordinators")
+    }))
 }
 
 /// Shows the clocks to the person before they confirm them.

@@ -95,7 +95,7 @@ fn cells(verb: &Verb) -> Cells<'_> {
         Verb::Serve(_) => ("serve", Worker, No, There(None), Reads),
         // It serves all vaults of the home, and makes the first one itself.
         Verb::Console(_) => ("console", Worker, ByTheWay, Unnamed, Fails),
-        Verb::Status => (COMMAND, State, No, All, Reads),
+        Verb::Status { .. } => (COMMAND, State, No, All, Reads),
         Verb::Item(ItemVerb::Protect(_)) => (COMMAND, State, Needed, Meant, Fails),
         // The worker sees them.
         Verb::Item(ItemVerb::Discover(_)) => (COMMAND, Worker, No, Unnamed, Fails),

@@ -1,5 +1,7 @@
 //! `tresor point …` in a cluster. The cluster's log has the points, so this asks no store.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use tresor_proto::v1::{self, HoldPointRequest, ListPointsRequest, RemovePointRequest};
 
 use super::named_point;
@@ -81,7 +83,19 @@ async fn forget(app: &App, cluster: &Cluster, args: PointRemoveArgs) -> Result<A
         [one] => format!("{} of {}", one.item_name, human::in_zone(&one.time, &one.zone)),
         points => human::many(points.len(), "recovery point"),
     };
-    let question = format!("Nobody can restore {what} after this, and Tresor deletes the data. Go on?");
+    let notes = Box::pin(cautions(app, cluster, &points)).await?;
+    let cautions: String = points
+        .iter()
+        .filter_map(|point| {
+            let note = notes.get(&point.id)?;
+            Some(format!(
+                "{} of {} is {note}. ",
+                point.item_name,
+                human::in_zone(&point.time, &point.zone)
+            ))
+        })
+        .collect();
+    let question = format!("{cautions}Nobody can restore {what} after this, and Tresor deletes the data. Go on?");
     confirm(&app.screen, args.yes, &human::plain(&question))?;
     let forget = async |name: String| {
         let request = RemovePointRequest {
@@ -95,7 +109,43 @@ async fn forget(app: &App, cluster: &Cluster, args: PointRemoveArgs) -> Result<A
             ..was
         })
     };
-    each(app, points, ("forget", "is given up"), forget).await
+    each(app, points, ("forget", "is given up"), &notes, forget).await
+}
+
+/// What a person should know before they give points up, by the ids of these: a date until which one is kept, and that an item loses its last one.
+async fn cautions(app: &App, cluster: &Cluster, points: &[v1::Point]) -> Result<BTreeMap<String, String>, CliError> {
+    let mut last = BTreeSet::new();
+    for item in points.iter().map(|point| &point.item).collect::<BTreeSet<_>>() {
+        let request = ListPointsRequest {
+            item: item.clone(),
+            ..Default::default()
+        };
+        let visible = cluster.points(request, Some(points.len() + 1)).await?.rows;
+        if visible
+            .iter()
+            .all(|other| points.iter().any(|point| point.id == other.id))
+        {
+            let going = points.iter().filter(|point| point.item == *item);
+            last.extend(
+                going
+                    .max_by_key(|point| point.time.parse::<jiff::Timestamp>().ok())
+                    .map(|point| &point.id),
+            );
+        }
+    }
+    let caution = |point: &v1::Point| {
+        let is_kept = point
+            .keep_until
+            .parse()
+            .is_ok_and(|until: jiff::Timestamp| until > app.now);
+        let kept = is_kept.then(|| format!("to be kept until {}", human::in_zone(&point.keep_until, &point.zone)));
+        let is_last = last
+            .contains(&point.id)
+            .then(|| String::from("the last point of its item"));
+        let parts: Vec<String> = kept.into_iter().chain(is_last).collect();
+        (!parts.is_empty()).then(|| (point.id.clone(), parts.join(", and is ")))
+    };
+    Ok(points.iter().filter_map(caution).collect())
 }
 
 /// Changes points. It finds all of them first, because an item's name means another point when the newest one is gone.
@@ -107,7 +157,7 @@ async fn change(
     call: impl AsyncFn(String) -> Result<v1::Point, ClusterError>,
 ) -> Result<Answer, CliError> {
     let points = find(app, cluster, names, words.0).await?;
-    each(app, points, words, call).await
+    each(app, points, words, &BTreeMap::new(), call).await
 }
 
 /// The points with these names, each once.
@@ -128,9 +178,10 @@ async fn each(
     app: &App,
     points: Vec<v1::Point>,
     (verb, end): (&'static str, &'static str),
+    notes: &BTreeMap<String, String>,
     call: impl AsyncFn(String) -> Result<v1::Point, ClusterError>,
 ) -> Result<Answer, CliError> {
-    let mut changed = Vec::new();
+    let (mut changed, mut ends) = (Vec::new(), Vec::new());
     for v1::Point { id, .. } in points {
         let point = call(id.clone()).await.doing(|| {
             let before = match changed.len() {
@@ -139,10 +190,15 @@ async fn each(
             };
             format!("could not {verb} point {id}{before}")
         })?;
+        ends.push(
+            notes
+                .get(&id)
+                .map_or_else(|| end.to_owned(), |note| format!("{end}, although it is {note}")),
+        );
         changed.push(PointShown::from(point));
     }
     Ok(app.screen.rows("points", changed.into_iter(), |points| {
-        let lines: Vec<String> = points.iter().map(|point| point.line(end)).collect();
+        let lines: Vec<String> = points.iter().zip(&ends).map(|(point, end)| point.line(end)).collect();
         lines.join("\n")
     }))
 }

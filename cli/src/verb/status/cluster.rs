@@ -6,6 +6,7 @@ use tresor_proto::v1::{self, GetStatusRequest};
 use crate::app::App;
 use crate::cluster::Cluster;
 use crate::error::{CliError, Doing as _};
+use crate::exit::Code;
 use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::coordinator::CoordinatorShown;
@@ -31,11 +32,39 @@ pub(super) struct NoteShown {
     zone: String,
 }
 
+/// The answer to "is it safe?", as the cluster gives it.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct VerdictShown {
+    /// `safe`, `not safe` or `damaged`.
+    pub(crate) state: String,
+    pub(crate) summary: String,
+}
+
+impl From<v1::Verdict> for VerdictShown {
+    fn from(verdict: v1::Verdict) -> Self {
+        Self {
+            state: verdict.state,
+            summary: verdict.summary,
+        }
+    }
+}
+
+/// The exit code of `--check`. Without a verdict nobody knows that anything is safe.
+pub(super) fn checked(answer: Answer, check: bool, verdict: Option<&VerdictShown>) -> Answer {
+    match verdict.map(|verdict| verdict.state.as_str()) {
+        Some("safe") => answer,
+        Some("damaged") => answer.with_code_if(check, Code::Damage),
+        _ => answer.with_code_if(check, Code::Failed),
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub(super) struct StatusShown {
     cluster: String,
     time: String,
     items: u64,
+    /// None if the coordinators have an earlier version.
+    pub(super) verdict: Option<VerdictShown>,
     protected: u64,
     /// Items whose newest job failed.
     failing: Vec<NoteShown>,
@@ -81,6 +110,7 @@ impl From<v1::StatusReport> for StatusShown {
             cluster: report.cluster_name,
             time: report.time,
             items: report.items,
+            verdict: report.verdict.map(VerdictShown::from),
             protected: report.protected,
             failing: notes(report.failing),
             late: notes(report.late),
@@ -97,9 +127,10 @@ impl From<v1::StatusReport> for StatusShown {
     }
 }
 
-pub(super) async fn run(app: &App, cluster: &Cluster) -> Result<Answer, CliError> {
+pub(super) async fn run(app: &App, cluster: &Cluster, check: bool) -> Result<Answer, CliError> {
     let shown = ask(cluster).await?;
-    Ok(app.screen.answer(&shown, || text(&shown, app.now)))
+    let answer = app.screen.answer(&shown, || text(&shown, app.now));
+    Ok(checked(answer, check, shown.verdict.as_ref()))
 }
 
 pub(super) async fn ask(cluster: &Cluster) -> Result<StatusShown, CliError> {
@@ -207,13 +238,13 @@ pub(super) fn attention(shown: &StatusShown, no_schedule: &[NoteShown], now: jif
 
 fn protection(shown: &StatusShown) -> String {
     let (items, protected) = (human::count(shown.items), human::count(shown.protected));
+    let summary = shown.verdict.as_ref().map(|verdict| human::plain(&verdict.summary));
+    let summary = summary.unwrap_or_else(|| format!("{protected} of {items} items are protected"));
     match shown.items.saturating_sub(shown.protected) {
-        _ if shown.items == 0 => {
-            String::from("nothing is protected; `tresor item protect ITEM DISK…` protects an item")
-        }
-        0 => format!("all {items} items are protected"),
+        _ if shown.items == 0 => format!("{summary}; `tresor item protect ITEM DISK…` protects an item"),
+        0 => summary,
         not => format!(
-            "{protected} of {items} items are protected, {} are not: tresor item list --state unprotected",
+            "{summary}; {} more only keep their points: tresor item list --state unprotected",
             human::count(not)
         ),
     }
@@ -273,6 +304,14 @@ mod tests {
         }
     }
 
+    #[expect(clippy::unnecessary_wraps, reason = "the field is optional")]
+    fn verdict(state: &str, summary: &str) -> Option<v1::Verdict> {
+        Some(v1::Verdict {
+            state: state.to_owned(),
+            summary: summary.to_owned(),
+        })
+    }
+
     fn now() -> jiff::Timestamp {
         "2026-03-10T13:00:00Z".parse().expect("a time")
     }
@@ -288,6 +327,7 @@ mod tests {
             cluster_name: String::from("prod"),
             items: 830,
             protected: 812,
+            verdict: verdict("not safe", "3 of 812 items are not safe"),
             unscheduled: vec![
                 note("lab-1", "it has no policy", "2026-03-01T00:00:00Z"),
                 note("lab-2", "it has no policy", ""),
@@ -311,7 +351,7 @@ mod tests {
             ..Default::default()
         };
         insta::assert_snapshot!(text(&StatusShown::from(report), now()), @"
-        cluster prod: 812 of 830 items are protected, 18 are not: tresor item list --state unprotected
+        cluster prod: 3 of 812 items are not safe; 18 more only keep their points: tresor item list --state unprotected
         2 coordinators, 1 of them not answering, c1 leads; 3 workers: 2 ready, 1 silent; 1 vault
         single files: 1 worker can hand them over
 
@@ -335,11 +375,12 @@ mod tests {
             cluster_name: String::from("prod"),
             items: 2,
             protected: 2,
+            verdict: verdict("safe", "all 2 items are safe"),
             coordinators: vec![two()[0].clone()],
             ..Default::default()
         };
         insta::assert_snapshot!(text(&StatusShown::from(report), now()), @"
-        cluster prod: all 2 items are protected
+        cluster prod: all 2 items are safe
         1 coordinator, c1 leads; 0 workers; 0 vaults
         ");
     }
@@ -363,11 +404,12 @@ mod tests {
             cluster_name: String::from("prod"),
             items: 2,
             protected: 2,
+            verdict: verdict("safe", "all 2 items are safe"),
             vaults: vec![vault, v1::Vault::default()],
             ..Default::default()
         };
         insta::assert_snapshot!(text(&StatusShown::from(report), now()), @"
-        cluster prod: all 2 items are protected
+        cluster prod: all 2 items are safe
         0 coordinators, none leads; 0 workers; 2 vaults
         vault main: 12.0 GiB will be freed in 24 h
         ");

@@ -1,7 +1,7 @@
 //! `tresor status` of this home.
 //!
 //! Looks at every vault of the home, but never asks for a passphrase. If it cannot find something out, it prints a
-//! warning. The exit code stays 0.
+//! warning. Between commands no worker watches the stores, so this command looks for each of them itself.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,15 @@ use jiff::Timestamp;
 use serde::Serialize;
 use tresor_proto::v1::ListItemsRequest;
 use tresor_storage::keys::{KeyError, KeySlotKind};
+use tresor_storage::vault::create::open_header;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::ItemId;
 use tresor_vocabulary::shell;
 use tresor_worker::guest_files;
-use tresor_worker::home::{self, Home, HomeError, KnownPoint, Place, Points, VaultEntry};
+use tresor_worker::home::{self, Home, HomeError, KnownPoint, Place, Points, Stores as _, VaultEntry};
 use tresor_worker::unfinished::Entry;
 
-use super::cluster;
+use super::cluster::{self, VerdictShown};
 use crate::app::App;
 use crate::cluster::Cluster;
 use crate::embedded;
@@ -52,12 +53,17 @@ struct VaultStatus {
     /// `ok`, or why the keys cannot be used. None if that is unknown.
     key: Option<String>,
     recovery_kit: Option<bool>,
+    /// Manifests and catalogues that cannot be read.
+    #[serde(skip)]
+    unreadable: usize,
     items: Vec<ItemShown>,
 }
 
 #[derive(Serialize)]
 struct StatusShown {
     home: String,
+    /// That of the node, unless this command finds worse. None if the home has no node.
+    verdict: Option<VerdictShown>,
     vaults: Vec<VaultStatus>,
     /// `ok` if this machine can restore single files, or why not.
     files: String,
@@ -67,12 +73,15 @@ struct StatusShown {
 }
 
 const OK: &str = "ok";
+/// How long one of several stores may take to answer.
+const STORE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Looks at every vault of the home, and asks the node.
-pub(super) async fn run(app: &App, node: Option<&Cluster>) -> Result<Answer, CliError> {
+pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Result<Answer, CliError> {
     let home = app.home("status")?;
     let mut shown = StatusShown {
         home: home.root().display().to_string(),
+        verdict: None,
         vaults: Vec::new(),
         files: match guest_files::image() {
             Ok(_) => OK.to_owned(),
@@ -89,6 +98,7 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>) -> Result<Answer, Cli
     if let Some(node) = node {
         let says = cluster::ask(node).await?;
         shown.warnings.extend(says.warnings.iter().cloned());
+        shown.verdict.clone_from(&says.verdict);
         shown.node = Some(says);
         let items = node.items(ListItemsRequest::default(), None).await;
         let items = items
@@ -99,8 +109,15 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>) -> Result<Answer, Cli
             (!policy.is_empty()).then_some((item.id, (policy, item.zone)))
         }));
     }
+    let mut unusable = 0;
     for entry in home.vaults()? {
-        let (mut vault, warnings) = look(app, &home, entry).await;
+        let lost = lost_stores(app, &entry).await;
+        let (mut vault, mut warnings) = look(app, &home, entry).await;
+        if let (Some(first), Some(OK)) = (lost.first(), vault.store.as_deref()) {
+            vault.store = Some(first.clone());
+            warnings.extend(lost.iter().map(|why| format!("vault {}: {why}", vault.vault)));
+        }
+        unusable += usize::from(vault.store.as_deref() != Some(OK) || vault.unreadable > 0);
         for item in &mut vault.items {
             if let Some((policy, zone)) = policies.get(&item.item_id).cloned() {
                 (item.schedule, item.zone) = (Some(policy), zone);
@@ -111,7 +128,35 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>) -> Result<Answer, Cli
     }
     let unfinished = embedded::Place::of(home.root()).unfinished();
     shown.warnings.extend(unfinished.all().iter().map(unfinished_text));
-    Ok(app.screen.answer(&shown, || text(&shown, app.now)))
+    if unusable > 0 && shown.verdict.as_ref().is_none_or(|verdict| verdict.state == "safe") {
+        shown.verdict = Some(VerdictShown {
+            state: String::from("not safe"),
+            summary: format!("{} cannot be read in full", human::many(unusable, "vault")),
+        });
+    }
+    let answer = app.screen.answer(&shown, || text(&shown, app.now));
+    Ok(cluster::checked(answer, check, shown.verdict.as_ref()))
+}
+
+/// Says of each of a vault's several stores that has no header of it, or does not answer, what is wrong.
+async fn lost_stores(app: &App, entry: &VaultEntry) -> Vec<String> {
+    let urls = std::iter::once(&entry.url).chain(&entry.others);
+    let looks = urls
+        .filter(|_| !entry.others.is_empty())
+        .map(|url| store_fault(app, url));
+    futures::future::join_all(looks).await.into_iter().flatten().collect()
+}
+
+/// Why a store does not show a vault's header now, if it does not.
+pub(crate) async fn store_fault(app: &App, url: &str) -> Option<String> {
+    let looking = async {
+        let store = app.stores.open(url, false).map_err(tresor_storage::Error::from)?;
+        open_header(store.backend.as_ref(), url).await
+    };
+    match tokio::time::timeout(STORE_MAX, looking).await {
+        Ok(looked) => looked.err().map(|error| chain(&error)),
+        Err(_) => Some(format!("store {url} does not answer")),
+    }
 }
 
 /// What to do with a disk that a restore has begun and not finished.
@@ -139,6 +184,7 @@ async fn look(app: &App, home: &Home, entry: VaultEntry) -> (VaultStatus, Vec<St
         store: None,
         key: None,
         recovery_kit: None,
+        unreadable: 0,
         items: Vec::new(),
     };
     let mut warn = |text: String| warnings.push(format!("vault {}: {text}", entry.name));
@@ -161,6 +207,7 @@ async fn look(app: &App, home: &Home, entry: VaultEntry) -> (VaultStatus, Vec<St
             for ignored in &vault.keys.ignored {
                 warn(format!("{} is ignored: {}", ignored.name, ignored.why));
             }
+            status.unreadable = points.damaged_total;
             if points.damaged_total > 0 {
                 let verify = format!("tresor vault verify {}", entry.name);
                 let manifests = human::many(points.damaged_total, "manifest");
@@ -243,13 +290,15 @@ fn text(shown: &StatusShown, now: Timestamp) -> String {
 }
 
 fn vaults_text(shown: &StatusShown, now: Timestamp) -> String {
-    let mut text = String::new();
+    let verdict = shown.verdict.as_ref();
+    let mut text = verdict.map_or_else(String::new, |verdict| format!("{}\n", human::plain(&verdict.summary)));
     for vault in &shown.vaults {
         let state = |state: &Option<String>| {
             state
                 .as_deref()
                 .map_or("unknown", |s| if s == OK { "OK" } else { "WARNING" })
         };
+        let known = shown.node.iter().flat_map(|node| &node.vaults);
         let kit = match vault.recovery_kit {
             Some(true) => "taken",
             Some(false) => "MISSING",
@@ -259,10 +308,12 @@ fn vaults_text(shown: &StatusShown, now: Timestamp) -> String {
             "vault {} at {}: store {}, key {}, recovery kit {kit}\n",
             vault.vault,
             vault.url,
-            state(&vault.store),
+            match known.clone().any(|known| known.has_id(&vault.id) && !known.is_safe()) {
+                true => "WARNING",
+                false => state(&vault.store),
+            },
             state(&vault.key)
         ));
-        let known = shown.node.iter().flat_map(|node| &node.vaults);
         let next = known
             .filter(|known| known.has_id(&vault.id))
             .find_map(|known| known.space_next(now));
@@ -326,10 +377,12 @@ mod tests {
             store: Some(store.to_owned()),
             key: key.map(str::to_owned),
             recovery_kit: key.map(|_| true),
+            unreadable: 0,
             items,
         };
         let shown = StatusShown {
             home: String::from("/h"),
+            verdict: None,
             vaults: vec![
                 vault("main", OK, Some(OK), vec![item]),
                 vault("away", "it did not answer", None, Vec::new()),

@@ -8,15 +8,18 @@ use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::screen::Answer;
 
+pub(crate) use cluster::VerdictShown;
+pub(crate) use home::store_fault;
+
 /// The cluster's status, for a support bundle.
 pub(crate) async fn of_cluster(cluster: &Cluster) -> Result<impl serde::Serialize + use<>, CliError> {
     cluster::ask(cluster).await
 }
 
-pub(crate) async fn run(app: &App) -> Result<Answer, CliError> {
+pub(crate) async fn run(app: &App, check: bool) -> Result<Answer, CliError> {
     match app.cluster()? {
-        Some(node) if node.is_of_home() => Box::pin(home::run(app, Some(&node))).await,
-        Some(cluster) => Box::pin(cluster::run(app, &cluster)).await,
-        None => Box::pin(home::run(app, None)).await,
+        Some(node) if node.is_of_home() => Box::pin(home::run(app, Some(&node), check)).await,
+        Some(cluster) => Box::pin(cluster::run(app, &cluster, check)).await,
+        None => Box::pin(home::run(app, None, check)).await,
     }
 }

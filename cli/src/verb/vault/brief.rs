@@ -4,7 +4,7 @@ use tresor_proto::v1;
 
 use super::cycle::{Action, Watched, failure};
 use super::filling::{Until, wait};
-use super::sweep::meant;
+use super::sweep::{is_interrupted, meant, verify_due};
 use crate::app::App;
 use crate::cluster::Cluster;
 use crate::error::CliError;
@@ -21,6 +21,14 @@ pub(crate) async fn make_ready(app: &App, cluster: &Cluster) -> Result<(), CliEr
         true => meant(app, cluster).await?,
         false => None,
     };
+    // ◆ An earlier job may have met a loss in the only store. A verify names the lost packs, so that this backup relies on none.
+    let is_suspect = |vault: &v1::Vault| {
+        vault.stores.is_empty() && vault.verdict.as_ref().is_some_and(|verdict| verdict.state != "safe")
+    };
+    if meant.as_ref().is_some_and(is_suspect) && is_interrupted(app, "verify the vault", verify_due(app, cluster)).await
+    {
+        return Err(CliError::Interrupted);
+    }
     let Some(vault) = meant.filter(|vault| !vault.stores.is_empty()) else {
         return Ok(());
     };

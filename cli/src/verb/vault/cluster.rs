@@ -20,6 +20,7 @@ use crate::screen::Answer;
 use crate::verb::job::{Finished, finish, wait_done};
 use crate::verb::point::named_point;
 use crate::verb::shown::some;
+use crate::verb::status::VerdictShown;
 
 #[derive(Debug, Serialize)]
 pub(crate) struct VaultShown {
@@ -40,6 +41,12 @@ pub(crate) struct VaultShown {
     stores: Vec<StoreShown>,
     /// In how many of them a backup has to be complete to count.
     least: u32,
+    /// None if the coordinators have an earlier version.
+    verdict: Option<VerdictShown>,
+    /// When all of it was verified last, at any level.
+    verified_at: Option<String>,
+    /// URLs of its stores that keep old versions.
+    versioned: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -62,7 +69,12 @@ impl From<v1::Vault> for VaultShown {
             points: vault.points,
             bytes_stored: vault.bytes_stored,
             catalogue_at: some(vault.catalogue_at),
-            space: vault.sweep.map(SpaceShown::from),
+            space: vault
+                .sweep
+                .map(|sweep| SpaceShown::from(sweep).in_stores(&vault.versioned)),
+            verdict: vault.verdict.map(VerdictShown::from),
+            verified_at: some(vault.verified_at),
+            versioned: vault.versioned,
             stores: StoreShown::all(vault.stores),
             least: vault.least,
         }
@@ -86,7 +98,10 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: VaultVerb) -> Result
         VaultVerb::FailOver(args) => Box::pin(stores::fail_over(app, cluster, args)).await,
         VaultVerb::Seed(_) => Err(app.not_in_cluster("vault seed")),
         VaultVerb::Rebuild { .. } => Err(app.not_in_cluster("vault rebuild")),
-        VaultVerb::RecoveryKit(_) => Err(app.not_in_cluster("vault recovery-kit")),
+        VaultVerb::RecoveryKit(_) => Err(CliError::usage_hint(
+            app.not_in_cluster("vault recovery-kit").chain(),
+            "a cluster has no kits: keep a copy of a coordinator's file cluster.key, and run `tresor cluster backup FILE`; --cluster '' means this home",
+        )),
         VaultVerb::Key(_) => Err(app.not_in_cluster("vault key")),
     }
 }
@@ -194,10 +209,14 @@ async fn make(
     };
     made.await.doing(|| format!("could not {verb} vault {name}"))?;
     join_all(app, cluster, &name, further).await?;
-    let shown = VaultShown::from(get(app, cluster, Some(&name)).await?);
+    let vault = get(app, cluster, Some(&name)).await?;
+    for warning in super::lifecycle::warnings(&vault) {
+        app.screen.say(&format!("warning: {warning}"));
+    }
+    let shown = VaultShown::from(vault);
     Ok(app.screen.answer(&shown, || {
         format!(
-            "the cluster now has vault {name} at {}; back up its key now, with the cluster's state: tresor cluster backup FILE",
+            "the cluster now has vault {name} at {}; keep a copy of a coordinator's file cluster.key elsewhere, because the vault and `tresor cluster backup FILE` open only with it",
             shown.url
         )
     }))
@@ -276,6 +295,11 @@ impl VaultShown {
         (!next.is_empty()).then_some(next)
     }
 
+    /// Whether nothing is known against its stores and their data.
+    pub(crate) fn is_safe(&self) -> bool {
+        self.verdict.as_ref().is_none_or(|verdict| verdict.state == "safe")
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.vault
     }
@@ -307,6 +331,13 @@ impl VaultShown {
                 self.catalogue_at.clone().unwrap_or_else(|| String::from("none yet")),
             ),
         ];
+        pairs.extend(
+            self.verdict
+                .as_ref()
+                .map(|verdict| ("data", human::plain(&verdict.summary))),
+        );
+        pairs.extend(self.verified_at.clone().map(|at| ("verified", at)));
+        pairs.extend(super::lifecycle::versions_stay(&self.versioned).map(|stay| ("deletions", stay)));
         pairs.extend(self.space.iter().flat_map(|space| space.pairs(&self.vault, now)));
         let text = human::pairs(&pairs);
         match self.stores.as_slice() {

@@ -19,6 +19,7 @@ use super::stores::{further, join_all};
 use crate::app::App;
 use crate::args::VaultCreateArgs;
 use crate::error::{CliError, Doing as _};
+use crate::human;
 use crate::screen::Answer;
 use crate::verb::entrance::{Adding, NewVault};
 
@@ -29,7 +30,7 @@ struct Created {
     url: String,
     profile: String,
     key: &'static str,
-    warnings: Vec<&'static str>,
+    warnings: Vec<String>,
 }
 
 pub(super) async fn run(app: &App, args: &VaultCreateArgs) -> Result<Answer, CliError> {
@@ -51,9 +52,14 @@ pub(super) async fn run(app: &App, args: &VaultCreateArgs) -> Result<Answer, Cli
         passphrase,
     };
     let making = Box::pin(make(app, &home, name, new));
-    let (entry, header) = making.await.doing(|| format!("could not make vault {name}"))?;
+    let made = making.await;
+    note_attempt(&home, app.store().filter(|_| made.is_err()));
+    let (entry, header) = made.doing(|| format!("could not make vault {name}"))?;
+    let abilities = header.stores.iter().take(1).flat_map(|store| warnings(store.abilities));
+    let mut warnings: Vec<String> = abilities.map(str::to_owned).collect();
     if let Some(node) = app.node_of_home() {
         join_all(app, &node, name, further).await?;
+        warnings.extend(super::lifecycle::warnings(&node.get_vault(name).await?));
     }
     let shown = Created {
         vault: entry.name,
@@ -61,11 +67,7 @@ pub(super) async fn run(app: &App, args: &VaultCreateArgs) -> Result<Answer, Cli
         url: entry.url,
         profile: header.profile,
         key: if args.passphrase { "passphrase" } else { "key file" },
-        warnings: header
-            .stores
-            .first()
-            .map(|store| warnings(store.abilities))
-            .unwrap_or_default(),
+        warnings,
     };
     for warning in &shown.warnings {
         app.screen.say(&format!("warning: {warning}"));
@@ -132,8 +134,30 @@ async fn finish(
     }
 }
 
+/// The file of a home that says in which store the last `vault create` has failed.
+const FAILED_STORE: &str = "failed-store";
+
+/// Remembers the store in which a vault could not be made. None: forgets it. This only guards against a mistake, so errors do not count.
+fn note_attempt(home: &Home, failed: Option<&str>) {
+    let path = home.root().join(FAILED_STORE);
+    let _ = match failed {
+        Some(url) => std::fs::write(path, human::url(url)),
+        None => std::fs::remove_file(path),
+    };
+}
+
 /// Makes the vault `main`, if the home has no vault.
 pub(crate) async fn first_vault(app: &App, home: &Home) -> Result<(), CliError> {
+    // Whoever wanted a bucket must not get backups on the local disk without noticing.
+    if let Ok(url) = std::fs::read_to_string(home.root().join(FAILED_STORE)) {
+        return Err(CliError::usage_hint(
+            format!(
+                "this home has no vault, because making one at {} has failed",
+                human::plain(&url)
+            ),
+            "run `tresor vault create main --store URL` again; without --store it makes the vault on this disk",
+        ));
+    }
     let making = Box::pin(make_first(app, home)).await;
     if making.doing(|| String::from("could not make vault main"))? {
         app.screen

@@ -37,6 +37,8 @@ pub(super) enum Action {
     Resume,
     /// What the cluster would do by itself now.
     Due,
+    /// The verify that the cluster would queue by itself now.
+    Verify,
     /// Only the least age of data changes.
     Nothing,
 }
@@ -49,6 +51,7 @@ impl Action {
             Self::Pause => "pause",
             Self::Resume => "resume",
             Self::Due => "due",
+            Self::Verify => "verify",
             Self::Nothing => "",
         }
     }
@@ -189,6 +192,12 @@ impl<'a> Watched<'a> {
                     seen.told = job.attempts.len();
                 }
                 last = Some(seen);
+            } else if let Some(seen) = last.take() {
+                // A deletion that fails in a full store has no next job for a while.
+                let job = self.cluster.get_job(seen.job).await?;
+                if job.state == "failed" {
+                    done(job)?;
+                }
             } else if sweep.paused && why == Waits::ByTheWay {
                 return Ok(sweep);
             } else if sweep.paused && (is_brief || moved.elapsed() > PAUSED) {

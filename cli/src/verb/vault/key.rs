@@ -101,6 +101,11 @@ pub(super) async fn change(
     {
         app.screen.say(&text);
     }
+    if let Some(stay) = super::lifecycle::versions_stay(&now.versioned).filter(|_| !matches!(change, Change::Add(_))) {
+        app.screen.say(&format!(
+            "warning: removed keys still open the former key revision, because {stay}"
+        ));
+    }
     let backend = open.vault.backend.as_ref();
     Ok(Box::pin(open_keys(backend, open.vault.id, &open.header_hash, proof)).await?)
 }

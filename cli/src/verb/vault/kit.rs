@@ -64,6 +64,7 @@ pub(super) async fn run(app: &App, args: &VaultKitArgs) -> Result<Answer, CliErr
         vault_name: name.clone(),
         slot: slot.clone(),
         header_hash: Some(vault.open.header_hash),
+        endpoints: stores.iter().filter_map(|url| app.stores.reached_by(url)).collect(),
         stores,
         made_at: now(),
         secret,

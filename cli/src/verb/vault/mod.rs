@@ -7,6 +7,7 @@ mod cycle;
 mod filling;
 mod key;
 mod kit;
+mod lifecycle;
 mod list;
 mod rebuild;
 mod remove;

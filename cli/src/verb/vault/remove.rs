@@ -24,6 +24,8 @@ struct Removed {
     url: String,
     data_deleted: bool,
     objects_deleted: u64,
+    /// Stores that keep the old versions of the deleted objects.
+    versioned: Vec<String>,
 }
 
 /// Refuses a vault that is not there, before the command makes a node.
@@ -78,6 +80,11 @@ pub(super) async fn run(app: &App, args: &VaultRemoveArgs) -> Result<Answer, Cli
         id: id.to_string(),
         url,
         data_deleted: args.delete_data,
+        versioned: managed
+            .into_iter()
+            .filter(|vault| vault.id == id.to_string())
+            .flat_map(|vault| vault.versioned)
+            .collect(),
         objects_deleted,
     };
     Ok(app.screen.answer(&shown, || text(&shown, &home)))
@@ -192,6 +199,13 @@ fn text(shown: &Removed, home: &Home) -> String {
         let again = format!("tresor vault take-over {} --store {}", shown.vault, shown.url);
         return format!(
             "removed vault {} from this home; its data and key file stay, and `{again}` brings it back",
+            shown.vault
+        );
+    }
+    if let Some(stay) = super::lifecycle::versions_stay(&shown.versioned) {
+        let objects = human::count(shown.objects_deleted);
+        return format!(
+            "removed vault {}, and marked its {objects} objects as deleted, but {stay}",
             shown.vault
         );
     }

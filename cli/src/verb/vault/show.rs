@@ -122,7 +122,9 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
         points: visible.len(),
         points_removed: points.points.len() - visible.len(),
         damaged_manifests: points.damaged_total,
-        space: managed.sweep.map(SpaceShown::from),
+        space: managed
+            .sweep
+            .map(|sweep| SpaceShown::from(sweep).in_stores(&managed.versioned)),
         copies: store_shown::StoreShown::all(managed.stores),
     };
     Ok(app.screen.answer(&shown, || text(&shown, app.now)))

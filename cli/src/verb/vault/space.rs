@@ -34,6 +34,8 @@ pub(crate) struct SpaceShown {
     error: Option<String>,
     /// What the last `--dry-run` found.
     tried: Option<TriedShown>,
+    /// Stores that keep old versions. What is called freed here still takes space there.
+    versioned: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -76,6 +78,7 @@ impl From<v1::Sweep> for SpaceShown {
     fn from(sweep: v1::Sweep) -> Self {
         let job = |job: u64| (job > 0).then_some(job);
         Self {
+            versioned: Vec::new(),
             paused: sweep.paused,
             min_age: some(sweep.min_age),
             cycle: some(sweep.step).map(|step| CycleShown {
@@ -134,6 +137,29 @@ fn needed(needed: u64, stored: u64) -> String {
 }
 
 impl SpaceShown {
+    /// Of a vault whose stores at these URLs keep old versions.
+    pub(super) fn in_stores(self, versioned: &[String]) -> Self {
+        let versioned = versioned.to_vec();
+        Self { versioned, ..self }
+    }
+
+    /// What a deletion does in these stores.
+    fn freed_word(&self) -> &'static str {
+        if self.versioned.is_empty() {
+            "freed"
+        } else {
+            "marked as deleted"
+        }
+    }
+
+    /// Says that so many bytes were deleted.
+    pub(super) fn freed_text(&self, bytes: u64) -> String {
+        match super::lifecycle::versions_stay(&self.versioned) {
+            None => format!("freed {}", human::size(bytes)),
+            Some(stay) => format!("marked {} as deleted, but {stay}", human::size(bytes)),
+        }
+    }
+
     /// Bytes that will be freed.
     pub(super) fn bytes_to_free(&self) -> u64 {
         let waits = self.waits.iter().map(|wait| wait.bytes);
@@ -167,7 +193,7 @@ impl SpaceShown {
         }
         let freed = match self.bytes_freed {
             0 => String::new(),
-            freed => format!("; {} freed so far", human::size(freed)),
+            freed => format!("; {} {} so far", human::size(freed), self.freed_word()),
         };
         format!("{}{freed}", needed(self.bytes_needed, self.bytes_stored))
     }
@@ -204,7 +230,11 @@ impl SpaceShown {
                 0 => String::new(),
                 later => format!(", and {} later", human::size(later)),
             };
-            parts.push(format!("{} will be freed {when}{later}", human::size(sum(true))));
+            parts.push(format!(
+                "{} will be {} {when}{later}",
+                human::size(sum(true)),
+                self.freed_word()
+            ));
         }
         for (job, bytes) in held {
             parts.push(format!("{} wait for job {job}", human::size(bytes)));

@@ -23,6 +23,7 @@ use crate::human;
 use crate::screen::Answer;
 use crate::verb::entrance::follow_stores;
 use crate::verb::job::{Finished, finish};
+use crate::verb::status::store_fault;
 use crate::verb::wait_done;
 
 /// Points that a text names.
@@ -44,6 +45,11 @@ struct RemovedShown {
     /// Points that no other store had, and the first of them.
     points_given_up: u64,
     points: Vec<PointNamed>,
+    /// Further points that no remaining store has whole, and the first of them.
+    points_damaged: u64,
+    damaged: Vec<PointNamed>,
+    /// The store keeps the old versions of the deleted objects.
+    versions_stay: bool,
 }
 
 #[derive(Serialize)]
@@ -195,9 +201,18 @@ fn kit_again(cluster: &Cluster, vault: &str) -> String {
             human::plain(vault)
         ),
         false => String::from(
-            "older backups of the cluster's state do not name this store; make a new one: tresor cluster backup FILE",
+            "older backups of the cluster's state do not name this store; make a new one, which opens only with cluster.key: tresor cluster backup FILE",
         ),
     }
+}
+
+/// The answer when a vault has got another store.
+fn joined(app: &App, cluster: &Cluster, vault: v1::Vault) -> Answer {
+    for warning in super::lifecycle::warnings(&vault) {
+        app.screen.say(&format!("warning: {warning}"));
+    }
+    app.screen.note(&kit_again(cluster, &vault.name));
+    listed(app, vault)
 }
 
 fn listed(app: &App, vault: v1::Vault) -> Answer {
@@ -207,16 +222,31 @@ fn listed(app: &App, vault: v1::Vault) -> Answer {
     };
     app.screen.answer(&shown, || match shown.stores.as_slice() {
         [] => format!(
-            "vault {} has one store, {}; `tresor vault store add` adds another one",
+            "vault {} has one store, {}{}; `tresor vault store add` adds another one",
             human::plain(&shown.vault),
-            human::url(&vault.url)
+            human::url(&vault.url),
+            match vault.read_every.as_str() {
+                "" => String::new(),
+                span => format!(", of which every byte is read within {span}"),
+            }
         ),
         stores => table(stores, app.now),
     })
 }
 
 async fn list(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<Answer, CliError> {
-    Ok(listed(app, of_either(app, cluster, name).await?))
+    let mut vault = of_either(app, cluster, name).await?;
+    // Between commands no worker watches the stores.
+    for store in vault
+        .stores
+        .iter_mut()
+        .filter(|store| app.is_node_brief() && store.state == "whole")
+    {
+        if let Some(why) = store_fault(app, &store.url).await {
+            (store.state, store.error) = (String::from("away"), why);
+        }
+    }
+    Ok(listed(app, vault))
 }
 
 /// Asks before much is copied: the provider of a store may bill what is read there.
@@ -243,8 +273,7 @@ async fn add(app: &App, cluster: &Cluster, args: StoreAddArgs) -> Result<Answer,
         detach: args.detach,
     };
     let now = Box::pin(join(app, cluster, &vault, joins)).await?;
-    app.screen.note(&kit_again(cluster, &vault.name));
-    Ok(listed(app, now))
+    Ok(joined(app, cluster, now))
 }
 
 async fn replace(app: &App, cluster: &Cluster, args: StoreReplaceArgs) -> Result<Answer, CliError> {
@@ -261,8 +290,7 @@ async fn replace(app: &App, cluster: &Cluster, args: StoreReplaceArgs) -> Result
         detach: args.detach,
     };
     let now = Box::pin(join(app, cluster, &vault, joins)).await?;
-    app.screen.note(&kit_again(cluster, &vault.name));
-    Ok(listed(app, now))
+    Ok(joined(app, cluster, now))
 }
 
 fn is_named(store: &v1::Store, name: &str) -> bool {
@@ -336,10 +364,28 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
                 human::many(count as usize, "recovery point")
             }
         };
-        let question = format!("This takes store {store} out of vault {name}, and gives up {count}. Go on?");
+        let damaged: Vec<PointNamed> = gone.damaged_points.into_iter().map(PointNamed::from).collect();
+        let also = match gone.damaged {
+            0 => String::new(),
+            count => {
+                app.screen.say(&format!(
+                    "no other store can restore these whole:\n{}",
+                    named(&damaged, count).trim_end()
+                ));
+                format!(" It leaves {} damaged.", human::many(count as usize, "recovery point"))
+            }
+        };
+        let question = format!("This takes store {store} out of vault {name}, and gives up {count}.{also} Go on?");
         confirm(&app.screen, false, &question)?;
     }
-    let removed = cluster.remove_store(request).await.doing(doing)?;
+    let removed = cluster.remove_store(request).await;
+    if removed.is_err() && app.is_node_brief() {
+        // The check may have found gaps, and no other process fills them.
+        let _ = Box::pin(fill_due(app, cluster, &vault)).await;
+    }
+    let removed = removed.doing(doing)?;
+    let leaving = vault.stores.iter().find(|store| is_named(store, &of.store));
+    let versions_stay = args.delete_data && leaving.is_some_and(|store| vault.versioned.contains(&store.url));
     if removed.job > 0 {
         let job = cluster.get_job(removed.job).await?;
         Box::pin(wait_done(app, cluster, job)).await.doing(doing)?;
@@ -350,13 +396,18 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
         store: store.clone(),
         data_deleted: args.delete_data,
         points_given_up: removed.given_up,
+        points_damaged: removed.damaged,
+        damaged: removed.damaged_points.into_iter().map(PointNamed::from).collect(),
+        versions_stay,
         points: removed.points.into_iter().map(PointNamed::from).collect(),
     };
     Ok(app.screen.answer(&shown, || removed_text(&shown)))
 }
 
 fn removed_text(shown: &RemovedShown) -> String {
-    let data = if shown.data_deleted {
+    let data = if shown.versions_stay {
+        "its data are marked as deleted, but their old versions stay until a lifecycle rule for noncurrent versions removes them"
+    } else if shown.data_deleted {
         "its data are deleted"
     } else {
         "its data stay there"
@@ -369,7 +420,14 @@ fn removed_text(shown: &RemovedShown) -> String {
         }
     };
     let (store, vault) = (&shown.store, human::plain(&shown.vault));
-    let text = format!("took store {store} out of vault {vault}; {data}{lost}");
+    let mut text = format!("took store {store} out of vault {vault}; {data}{}", lost.trim_end());
+    if shown.points_damaged > 0 {
+        let points = human::many(shown.points_damaged as usize, "recovery point");
+        text.push_str(&format!(
+            "\nno remaining store can restore {points} whole:\n{}",
+            named(&shown.damaged, shown.points_damaged)
+        ));
+    }
     text.trim_end().to_owned()
 }
 
@@ -377,7 +435,14 @@ fn removed_text(shown: &RemovedShown) -> String {
 fn named(points: &[PointNamed], count: u64) -> String {
     let some = points.iter().take(POINTS_SHOWN);
     let mut text: String = some
-        .map(|point| format!("  {} of {}\n", point.time, human::plain(&point.item)))
+        .map(|point| {
+            format!(
+                "  {} of {}, point {}\n",
+                point.time,
+                human::plain(&point.item),
+                point.point
+            )
+        })
         .collect();
     if count as usize > POINTS_SHOWN.min(points.len()) {
         text.push_str("  …\n");
@@ -429,7 +494,6 @@ pub(super) async fn fail_over(app: &App, cluster: &Cluster, args: FailOverArgs) 
                 false => Box::pin(wait_turned(app, cluster, &begun)).await.doing(doing)?,
             };
             follow_stores(app, cluster, &now);
-            app.screen.note(&kit_again(cluster, &vault.name));
             Some(StoreShown::all(now.stores))
         }
     };
@@ -493,6 +557,9 @@ mod tests {
             store: String::from("file:///old"),
             data_deleted: false,
             points_given_up: 3,
+            points_damaged: 0,
+            damaged: Vec::new(),
+            versions_stay: false,
             points: vec![point("web"), point("db")],
         };
         insta::assert_snapshot!(removed_text(&shown), @"

@@ -15,6 +15,7 @@ use crate::confirm::confirm;
 use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
+use crate::verb::wait_done;
 
 #[derive(Serialize)]
 struct Swept {
@@ -39,10 +40,12 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: VaultSweepArgs) -> R
     let sweep = acting
         .await
         .doing(|| format!("could not free space in vault {}", watched.name))?;
+    // The cycle may have been the first to see versions.
+    let versioned = cluster.get_vault(&vault.id).await?.versioned;
     let shown = Swept {
         vault: vault.name,
         bytes_freed: watched.freed(&sweep),
-        space: SpaceShown::from(sweep),
+        space: SpaceShown::from(sweep).in_stores(&versioned),
     };
     Ok(app.screen.answer(&shown, || text(&shown, action, app.now)))
 }
@@ -90,14 +93,41 @@ pub(crate) async fn do_due(app: &App) -> bool {
         match watched.freed(&sweep) {
             0 => {}
             freed => {
-                let freed = human::size(freed);
-                app.screen.note(&format!("freed {freed} in vault {}", watched.name));
+                let freed = SpaceShown::from(sweep).in_stores(&vault.versioned).freed_text(freed);
+                app.screen.note(&format!("vault {}: {freed}", watched.name));
             }
         }
         Ok::<_, CliError>(())
     };
     is_interrupted(app, "copy to all stores", copying).await
         || is_brief && is_interrupted(app, "free space", freeing).await
+        || is_brief && is_interrupted(app, "verify the vault", verify_due(app, &cluster)).await
+}
+
+/// Runs the daily verify, and any that a job has given cause for.
+pub(super) async fn verify_due(app: &App, cluster: &Cluster) -> Result<(), CliError> {
+    let Some(vault) = meant(app, cluster).await? else {
+        return Ok(());
+    };
+    let jobs = Watched::new(app, cluster, &vault)
+        .ask(Action::Verify, "")
+        .await?
+        .verify_jobs;
+    for job in &jobs {
+        Box::pin(wait_done(app, cluster, cluster.get_job(*job).await?)).await?;
+    }
+    if !jobs.is_empty()
+        && let Some(verdict) = cluster
+            .get_vault(&vault.id)
+            .await?
+            .verdict
+            .filter(|verdict| verdict.state != "safe")
+    {
+        let (vault, summary) = (human::plain(&vault.name), human::plain(&verdict.summary));
+        app.screen
+            .say(&format!("warning: vault {vault}: {summary}; `tresor status` says more"));
+    }
+    Ok(())
 }
 
 /// The vault of a backup, unless the home has none.
@@ -109,7 +139,7 @@ pub(super) async fn meant(app: &App, cluster: &Cluster) -> Result<Option<v1::Vau
     }
 }
 
-async fn is_interrupted(app: &App, what: &str, work: impl Future<Output = Result<(), CliError>>) -> bool {
+pub(super) async fn is_interrupted(app: &App, what: &str, work: impl Future<Output = Result<(), CliError>>) -> bool {
     match Box::pin(work).await {
         Ok(()) => false,
         Err(CliError::Interrupted) => true,
@@ -130,7 +160,7 @@ fn text(shown: &Swept, action: Action, now: Timestamp) -> String {
         (Action::Resume, _) => String::from("cycles free space again"),
         (Action::Nothing, _) => space.min_age_text(),
         (_, 0) => String::new(),
-        (_, freed) => format!("freed {}", human::size(freed)),
+        (_, freed) => space.freed_text(freed),
     };
     let parts = [did, space.next_text(&vault, now), space.use_text()];
     let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();

@@ -13,6 +13,7 @@ fn counts(ok: u64, failing: u64, no_schedule: u64) -> v1::ItemCounts {
 
 #[test]
 fn the_first_sentence_answers_whether_everything_is_safe() {
+    let answer = |counts: &v1::ItemCounts| answer(&by_counts(counts), counts);
     for (counts, title, tone) in [
         (counts(2406, 12, 0), "12 of 2,418 items are not safe", "bad"),
         (counts(1, 1, 0), "1 of 2 items is not safe", "bad"),
@@ -29,6 +30,21 @@ fn the_first_sentence_answers_whether_everything_is_safe() {
             .ends_with("1 item has no policy, so it is backed up only when somebody asks.")
     );
     assert_eq!(answer(&v1::ItemCounts::default()), None);
+}
+
+#[test]
+fn the_verdict_of_the_cluster_outranks_the_counts() {
+    let verdict = v1::Verdict {
+        state: String::from("damaged"),
+        summary: String::from("1 recovery point is damaged"),
+    };
+    for counts in [counts(1, 0, 0), counts(0, 0, 1), counts(0, 0, 0)] {
+        let answer = answer(&verdict, &counts).unwrap();
+        assert_eq!(
+            (answer.title.as_str(), answer.tone),
+            ("1 recovery point is damaged", "bad")
+        );
+    }
 }
 
 /// A silent host, with nine items.

@@ -36,6 +36,7 @@ impl Protection {
         if unread > 0 {
             parts.push(format!("{} could not be read", human::many(unread, "vault")));
         }
+        parts.extend(self.vaults_unsafe.iter().cloned());
         let of = match totals.protected {
             0 if self.head.is_of_some() => String::from("No protected item fits --vault, --policy and --label"),
             0 => String::from("Nothing is protected"),
@@ -45,7 +46,9 @@ impl Protection {
                 human::count(protected)
             ),
         };
-        let must = totals.failing + totals.never + totals.late + totals.harmed + unread as u64 > 0;
+        let must =
+            totals.failing + totals.never + totals.late + totals.harmed + (unread + self.vaults_unsafe.len()) as u64
+                > 0;
         let tone = match must {
             true => Tone::Bad,
             false if self.is_well() => Tone::Good,

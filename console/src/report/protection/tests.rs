@@ -198,6 +198,7 @@ fn totals_are_the_sums_of_items_and_of_days() {
     });
     let totals = &report.totals;
     let states = [
+        totals.damaged,
         totals.failing,
         totals.never,
         totals.late,
@@ -205,7 +206,7 @@ fn totals_are_the_sums_of_items_and_of_days() {
         totals.unprotected,
         totals.ok,
     ];
-    assert_eq!(states, [1, 2, 3, 4, 5, 6]);
+    assert_eq!(states, [1, 2, 3, 4, 5, 6, 7]);
     assert_eq!(states.iter().sum::<u64>(), totals.items);
     assert_eq!(totals.items - totals.unprotected, totals.protected);
     for (of_days, of_items) in [
@@ -221,7 +222,7 @@ fn totals_are_the_sums_of_items_and_of_days() {
     let with_rpo: u64 = report.rpo.iter().map(|row| row.items).sum();
     assert_eq!(with_rpo + report.items_without_rpo, totals.protected);
     assert_eq!(totals.points, totals.items);
-    assert_eq!(report.items[0].state, "failing", "what is worst is first");
+    assert_eq!(report.items[0].state, "damaged", "what is worst is first");
     assert_rows_fit(&report.page());
 }
 

@@ -12,7 +12,7 @@ use crate::state::command::{
     CommittedPoint, Copied, FIRST_STORE, Freed, ListSaid, Outcome, PartPut, Placed, StoreSpec, SweepPart, SweepSpec,
     Swept, VaultClaim, VaultOrigin, VaultSpec, WorkerFacts,
 };
-use crate::testing::{Acts as _, LIFE, MAIN, Story, item_id};
+use crate::testing::{Acts as _, LIFE, MAIN, Story, examined, item_id};
 
 const FOLLOWER: u16 = 1;
 
@@ -391,6 +391,14 @@ fn in_a_home_another_store_takes_the_backups_after_one_attempt_without_an_answer
 fn a_new_store_takes_the_place_of_another_one_when_it_has_everything() {
     let mut lead = Lead::new();
     let new = lead.adds("s3://eu-3/main", Some(FIRST_STORE));
+    let points: Vec<_> = lead.story.state.points().iter().map(|(id, _)| *id).collect();
+    for harmed in [&points[..], &[]] {
+        lead.works();
+        assert_eq!(lead.row().stores.len(), 3, "no check has passed");
+        let job = lead.open(new, StoreTask::Check).unwrap();
+        lead.story
+            .ends_well(job, lead.story.worker, examined(harmed.len() as u64, harmed));
+    }
     lead.works();
     let row = lead.row();
     assert_eq!((row.main, row.stores.len()), (new, 2));

@@ -44,7 +44,7 @@ impl World {
     /// A leader that has just begun.
     fn teller(&self) -> Teller {
         let clock = Arc::new(NodeClock(self.node.clone()));
-        Teller::new(self.node.handle.clone(), clock, Arc::clone(&self.key))
+        Teller::new(self.node.handle.clone(), clock, Arc::clone(&self.key), Arc::default())
     }
 
     fn add(&mut self, target: Target, secret: &Secret) {

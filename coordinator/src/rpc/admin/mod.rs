@@ -19,6 +19,7 @@ mod overview;
 mod plans;
 mod points;
 mod policies;
+mod removals;
 mod search;
 mod stores;
 mod sweeps;
@@ -183,6 +184,7 @@ calls! {
         remove_coordinator(RemoveCoordinatorRequest) -> Empty;
         transfer_leader(TransferLeaderRequest) -> Empty;
         confirm_clock(ConfirmClockRequest) -> Empty;
+        confirm_key_copy(ConfirmKeyCopyRequest) -> Empty;
         create_join_token(CreateJoinTokenRequest) -> NewToken;
         create_api_token(CreateApiTokenRequest) -> NewToken;
         start_session(StartSessionRequest) -> NewToken;

@@ -208,6 +208,17 @@ impl Services {
         .await?;
         Ok(v1::Empty {})
     }
+
+    pub(crate) async fn confirm_key_copy(
+        &self,
+        caller: &Caller,
+        message: v1::ConfirmKeyCopyRequest,
+    ) -> Answer<v1::Empty> {
+        let confirm = |_: &State| Ok(Command::ConfirmKeyCopy);
+        self.change(caller, Kind::ConfirmKeyCopy, &message.idempotency_key, confirm)
+            .await?;
+        Ok(v1::Empty {})
+    }
 }
 
 /// A worker, with who could take its slots.

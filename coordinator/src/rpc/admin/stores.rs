@@ -4,18 +4,19 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::level::Level;
 
+use super::removals::Checked;
 use super::sweeps::check_ready;
 use crate::lead::copies;
 use crate::lead::presence::Presence;
 use crate::rpc::caller::Caller;
-use crate::rpc::context::{Services, changed};
+use crate::rpc::context::{Services, changed, made_before};
 use crate::rpc::kinds::Kind;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::State;
-use crate::state::command::{Command, StoreChange, StoreSpec, StoreTask, Work};
-use crate::state::entry::IdempotencyKey;
+use crate::state::command::{Command, StoreChange, StoreFinding, StoreSpec, StoreTask, Work};
+use crate::state::entry::{Actor, IdempotencyKey};
 use crate::state::rows::{Job, VaultState};
 use crate::state::stores::{Store, Stores};
+use crate::state::{BATCH_MAX, State};
 use crate::view::error::{found, shown};
 use crate::view::{convert, fields, resolve, stores};
 
@@ -43,7 +44,7 @@ fn role(text: &str) -> Answer<Option<bool>> {
 }
 
 /// The key of a request that belongs to another one.
-fn key_for(key: &IdempotencyKey, number: u16) -> IdempotencyKey {
+pub(super) fn key_for(key: &IdempotencyKey, number: u16) -> IdempotencyKey {
     let mut hasher = blake3::Hasher::new_derive_key("tresor 2026 a request for each store");
     hasher.update(key).update(&number.to_le_bytes());
     *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
@@ -62,6 +63,13 @@ impl Services {
                 &copies::unready(state, &presence, now_ms),
                 "copy a vault to several stores",
             )?;
+            let is_memory = |url: &str| url.starts_with("memory:");
+            if is_memory(&url) && !state.urls_of(vault).all(is_memory) {
+                return Err(Refused::invalid(
+                    "url",
+                    "must be a folder or a bucket: a store in memory loses everything when its process ends",
+                ));
+            }
             let replaces = resolve::named(&message.replaces, |name| resolve::store(state, vault, name))?;
             let spec = StoreSpec {
                 follows: role.unwrap_or_else(|| follows(state, vault, &url, &region)),
@@ -98,7 +106,22 @@ impl Services {
             Some(change) if rest == 0 => {
                 let set = self.change(caller, Kind::SetStore, key, |state| {
                     let vault = resolve::vault(state, &message.vault)?;
+                    if let (StoreChange::ReadEvery(ms), true) =
+                        (change, state.stores().get(&vault).is_none_or(Stores::is_alone))
+                    {
+                        let (store, change) = (
+                            resolve::store(state, vault, &message.store)?,
+                            StoreChange::ReadAloneEvery(ms),
+                        );
+                        return Ok(Command::SetStore { vault, store, change });
+                    }
                     let store = one_of_several(state, vault, &message.store)?;
+                    let is_going = !state.stores_of(vault).iter().any(|(number, _)| *number == store);
+                    let change = if is_going && change == StoreChange::Drained(false) {
+                        StoreChange::Kept
+                    } else {
+                        change
+                    };
                     if let StoreChange::Follows(true) | StoreChange::Drained(true) = change {
                         check_least(state, vault, |number, other| number != store && !other.follows)?;
                     }
@@ -123,6 +146,7 @@ impl Services {
         self.copy_what_is_due(vault).await?;
         match message.store.as_str() {
             "" => Ok(v1::Store::default()),
+            _ if !self.handle.read(|state| state.stores().contains(&vault)) => Ok(v1::Store::default()),
             name => self.store_now(vault, name),
         }
     }
@@ -134,15 +158,24 @@ impl Services {
         message: v1::RemoveStoreRequest,
     ) -> Answer<v1::RemoveStoreResponse> {
         let (deletes, is_lost) = (message.delete_data, message.lost);
+        let (checked, damaged) = self.check_remaining(caller, &message).await?;
+        let damaged_points = self
+            .handle
+            .read(|state| some_named(state, &damaged).take(POINTS_NAMED).collect());
+        let found = v1::RemoveStoreResponse {
+            damaged: damaged.len() as u64,
+            damaged_points,
+            ..v1::RemoveStoreResponse::default()
+        };
         if message.dry_run {
-            return self.look(|state| try_removal(state, &message)).await;
+            return self.look(|state| try_removal(state, &message, found)).await;
         }
         let (mut given_up, mut named, mut taken) = (0, Vec::new(), None);
         let mut removes = |state: &State| -> Answer<Command> {
             let vault = resolve::vault(state, &message.vault)?;
             let store = one_of_several(state, vault, &message.store)?;
             // ◆ The log does not look at how the other stores are now.
-            let points = state.check_removal(vault, store, is_lost)?;
+            let points = state.check_removal_with(vault, store, is_lost, &|other| checked.has_passed(other))?;
             given_up += points.len();
             let room = POINTS_NAMED - named.len();
             named.extend(some_named(state, &points).take(room));
@@ -166,6 +199,22 @@ impl Services {
             self.handle.change(caller.actor.clone(), None, next).await?;
         }
         self.want_no_more_than_are_left(caller, vault).await?;
+        for points in damaged.chunks(BATCH_MAX) {
+            let harmed = points.to_vec();
+            self.handle
+                .change(Actor::Cluster, None, Command::ReportFindings { vault, harmed })
+                .await?;
+        }
+        if !damaged.is_empty() {
+            // A verify finds the lost packs, so that backups store their data again.
+            let store = self
+                .handle
+                .read(|state| state.stores().get(&vault).map_or(0, |row| row.main));
+            let finding = StoreFinding::Suspicion(String::from("a lost store had the only copy of some data"), None);
+            self.handle
+                .change_if_due(Actor::Cluster, Command::NoteStore { vault, store, finding })
+                .await?;
+        }
         self.copy_what_is_due(vault).await?;
         let job = self.handle.read(|state| {
             let number = resolve::store(state, vault, &message.store).ok()?;
@@ -178,7 +227,56 @@ impl Services {
             given_up: given_up as u64,
             job: job.map_or(0, |JobId(job)| job),
             points: named,
+            ..found
         })
+    }
+
+    /// ◆ Has the stores checked that would remain. With `lost`, also returns the points that none of them can restore, beyond those that the log gives up.
+    async fn check_remaining(
+        &self,
+        caller: &Caller,
+        message: &v1::RemoveStoreRequest,
+    ) -> Answer<(Checked, Vec<PointId>)> {
+        let key = match fields::key(&message.idempotency_key) {
+            // A dry run never needed a key.
+            Err(_) if message.dry_run => tresor_vocabulary::ids::random_bytes(),
+            key => key?,
+        };
+        let asked = self.look(|state| {
+            if made_before(state, Kind::RemoveStore, &key).is_some() {
+                return Ok(None);
+            }
+            let vault = resolve::vault(state, &message.vault)?;
+            let store = one_of_several(state, vault, &message.store)?;
+            state.check_removal(vault, store, message.lost)?;
+            let is_plain_trial = message.dry_run && !message.lost;
+            Ok((!is_plain_trial).then(|| (vault, store, state.stores_to_check(vault, store, message.lost))))
+        });
+        let Some((vault, store, others)) = asked.await? else {
+            return Ok(Default::default());
+        };
+        let checked = self.check_stores(caller, &key, vault, others).await?;
+        let refusal = self.handle.read(|state| {
+            let is_enough = match message.lost {
+                true => !checked.saw_nothing(),
+                false => state
+                    .check_removal_with(vault, store, false, &|other| checked.has_passed(other))
+                    .is_ok(),
+            };
+            checked.refusal(state).filter(|_| !is_enough)
+        });
+        if !message.lost {
+            self.doubt_incomplete(&checked).await?;
+        }
+        if let Some(refusal) = refusal {
+            return Err(refusal);
+        }
+        let damaged = if message.lost {
+            self.whole_nowhere(&checked, store)?
+        } else {
+            Vec::new()
+        };
+        Ok((checked, damaged))
     }
 
     /// Whoever takes a store out accepts that backups are in fewer ones.
@@ -298,6 +396,27 @@ impl Services {
             .await?;
         if !message.dry_run {
             let waits = !message.now;
+            let key = fields::key(&message.idempotency_key)?;
+            let is_done =
+                |state: &State| is_claiming(state, vault) || made_before(state, Kind::TurnStores, &key).is_some();
+            // Whoever cannot wait has no better store, and gives up no copy.
+            if waits && !self.handle.read(is_done) {
+                let counting = self.handle.read(|state| {
+                    let counts = |number: &u16| {
+                        state
+                            .stores()
+                            .get(&vault)
+                            .and_then(|row| row.stores.get(number))
+                            .is_some_and(Store::counts)
+                    };
+                    to.iter().copied().filter(counts).collect()
+                });
+                let checked = self.check_stores(caller, &key, vault, counting).await?;
+                self.doubt_incomplete(&checked).await?;
+                if let Some(refusal) = self.handle.read(|state| checked.refusal(state)) {
+                    return Err(refusal);
+                }
+            }
             let turn = self.change(caller, Kind::TurnStores, &message.idempotency_key, |_| {
                 Ok(Command::TurnStores { vault, to, waits })
             });
@@ -359,15 +478,19 @@ pub(super) fn check_deletion(state: &State, vault: VaultId, store: u16) -> Answe
 }
 
 /// Says which points would go with a store, and takes nothing out.
-fn try_removal(state: &State, message: &v1::RemoveStoreRequest) -> Answer<v1::RemoveStoreResponse> {
+fn try_removal(
+    state: &State,
+    message: &v1::RemoveStoreRequest,
+    found: v1::RemoveStoreResponse,
+) -> Answer<v1::RemoveStoreResponse> {
     let vault = resolve::vault(state, &message.vault)?;
     let store = one_of_several(state, vault, &message.store)?;
     state.check_removal(vault, store, message.lost)?;
     let points: Vec<PointId> = state.short_without(vault, store, message.lost).collect();
     Ok(v1::RemoveStoreResponse {
         given_up: points.len() as u64,
-        job: 0,
         points: some_named(state, &points).take(POINTS_NAMED).collect(),
+        ..found
     })
 }
 

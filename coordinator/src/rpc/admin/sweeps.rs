@@ -3,11 +3,12 @@
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
 
-use crate::lead::{pass, sweeps};
+use crate::lead::{checks, pass, sweeps};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
 use crate::rpc::kinds::Kind;
 use crate::rpc::refused::{Answer, Refused};
+use crate::state::Reply;
 use crate::state::command::{Command, SweepKind};
 use crate::state::entry::Actor;
 use crate::view::{fields, resolve, sweep};
@@ -21,7 +22,7 @@ pub(super) fn check_ready(unready: &[String], what: &str) -> Answer<()> {
         "every coordinator and worker needs a version that can {what}, and these have not said that theirs can: {}",
         unready.join(", ")
     );
-    let hint = "update tresor there, or remove those that are gone for good";
+    let hint = "if they have just lost their coordinator, wait until they are back; else update tresor there, or remove those that are gone for good";
     Err(Refused::held(why, hint))
 }
 
@@ -31,6 +32,7 @@ impl Services {
         let min_age = fields::span("min_age", &message.min_age)?;
         let (begins, paused) = match message.action.as_str() {
             "due" => return self.sweep_what_is_due(&message.name).await,
+            "verify" => return self.verify_what_is_due(&message.name).await,
             "now" => (Some(SweepKind::Now), None),
             "try" => (Some(SweepKind::Dry), None),
             "pause" => (None, Some(true)),
@@ -46,7 +48,11 @@ impl Services {
             let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
             let begin = self.change(caller, Kind::BeginSweep, key, |state| {
                 let vault = resolve::vault(state, &message.name)?;
-                check_ready(&sweeps::unready(state, &presence, now_ms), "free space")?;
+                state.check_not_fenced(vault)?;
+                // Once the cluster has lists, workers that have not said their version get no work, and hold nothing up.
+                if !state.knows_lists() {
+                    check_ready(&sweeps::unready(state, &presence, now_ms), "free space")?;
+                }
                 let spec = sweeps::spec(state, &presence, vault, kind, (self.now(state), now_ms));
                 Ok(Command::BeginSweep { vault, spec })
             });
@@ -85,6 +91,24 @@ impl Services {
             .read(|state| sweeps::due_in(state, &presence, vault, (self.now(state), now_ms)));
         self.do_what_is_due(due).await?;
         Ok(self.sweep_of(vault))
+    }
+
+    /// Queues the verifies that the leader would queue by itself. The node of one command does that only when it is asked.
+    async fn verify_what_is_due(&self, name: &str) -> Answer<v1::Sweep> {
+        let vault = self.look(|state| Ok(resolve::vault(state, name)?)).await?;
+        let mut verify_jobs = Vec::new();
+        for command in self
+            .handle
+            .read(|state| checks::due_in(state, &mut self.known(), vault, self.now(state)))
+        {
+            if let Reply::Made(job) = self.handle.change(Actor::Cluster, None, command).await?.reply {
+                verify_jobs.push(job);
+            }
+        }
+        Ok(v1::Sweep {
+            verify_jobs,
+            ..self.sweep_of(vault)
+        })
     }
 
     /// The leader's own look may be faster.

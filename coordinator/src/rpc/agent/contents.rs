@@ -131,6 +131,19 @@ impl AgentService {
                         store,
                         task: StoreTask::Verify(_) | StoreTask::Test,
                     } => Some(store),
+                    // Of a store that does not count, the log knows no points. So all are looked for.
+                    Work::Store {
+                        store,
+                        task: StoreTask::Check,
+                    } => handle.read(|state| {
+                        state
+                            .stores()
+                            .get(&vault)?
+                            .stores
+                            .get(&store)?
+                            .counts()
+                            .then_some(store)
+                    }),
                     _ => None,
                 },
                 is_tested: matches!(

@@ -237,6 +237,7 @@ fn store_work(state: &State, vault: VaultId, number: u16, task: StoreTask) -> Re
         StoreTask::Verify(level) => ("verify", level.word()),
         StoreTask::Test => ("test", ""),
         StoreTask::Empty => ("empty", ""),
+        StoreTask::Check => ("check", ""),
     };
     Ok(v1::StoreWork {
         store: number.into(),

@@ -17,6 +17,7 @@
 //! - `words`: from messages to commands.
 
 mod apart;
+mod conditions;
 mod contents;
 pub(super) mod lease;
 mod machines;
@@ -170,6 +171,7 @@ calls! {
     owed(OwedRequest) -> Pieces<v1::OwedRows>;
     report_copied(ReportCopiedRequest) -> v1::ReportCopiedResponse;
     doubt_store(DoubtStoreRequest) -> v1::DoubtStoreResponse;
+    report_store(ReportStoreRequest) -> v1::ReportStoreResponse;
     watch(WatchRequest) -> Pieces<v1::WatchUpdate>;
     index_vaults(IndexVaultsRequest) -> v1::IndexVaultsResponse;
     renew_slots(RenewSlotsRequest) -> v1::RenewSlotsResponse;

@@ -187,6 +187,9 @@ impl AgentService {
         if may_be_store && !of_machine {
             self.note_unanswered(job);
         }
+        if !of_machine && handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
+            self.suspect_store(job, &failure).await;
+        }
         let retry_at = match failure.kind {
             failure::Kind::Cancelled => None,
             kind => {

@@ -360,6 +360,10 @@ impl AgentService {
             presence.note_read(worker, apart::points_of(&request.apart, &without_job));
             (answer, shares, drained, convert::coordinators(state), over)
         });
+        let claim_checks = self.services.handle.read(|state| match request.checks_claims {
+            true => crate::lead::checks::claim_checks(state, &mut self.services.known(), worker, now),
+            false => Vec::new(),
+        });
         let ids = |leases: Vec<(JobId, Epoch)>| {
             let id = |(job, epoch): (JobId, Epoch)| v1::LeaseId {
                 job: job.0,
@@ -376,6 +380,7 @@ impl AgentService {
             shares: shares.iter().map(words::share).collect(),
             ended,
             unknown,
+            claim_checks,
         })
     }
 }

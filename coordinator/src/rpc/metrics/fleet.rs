@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use tresor_proto::v1;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, JobId, PolicyId};
 
@@ -16,8 +17,8 @@ use crate::lead::plans::Plans;
 use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::JobState;
-use crate::view::convert;
-use crate::view::standing::{Board, ItemState};
+use crate::view::standing::{Board, ItemState, count};
+use crate::view::{convert, verdict};
 
 /// Items that one step looks at.
 const ITEMS: usize = 1000;
@@ -73,6 +74,9 @@ pub(crate) struct Fleet {
     pub(crate) at: Time,
     items: ByState,
     late: u64,
+    failing: u64,
+    /// The state of the verdict.
+    verdict: String,
     without_point: u64,
     harmed: u64,
     points: [u64; Consistency::ALL.len()],
@@ -134,7 +138,15 @@ impl<'p> Counting<'p> {
             Place::Jobs(after) => self.jobs(state, after),
             Place::End => Place::End,
         };
-        (self.place == Place::End).then(|| std::mem::take(&mut self.fleet))
+        if self.place != Place::End {
+            return None;
+        }
+        let mut counts = v1::ItemCounts::default();
+        for (of, items) in ItemState::ALL.into_iter().zip(self.fleet.items) {
+            count(&mut counts, of, items);
+        }
+        self.fleet.verdict = verdict::of_cluster(state, &counts).state;
+        Some(std::mem::take(&mut self.fleet))
     }
 
     fn items(&mut self, state: &State, after: Option<ItemId>) -> Place {
@@ -152,6 +164,7 @@ impl<'p> Counting<'p> {
             let fleet = &mut self.fleet;
             fleet.items[standing.state as usize] += 1;
             fleet.late += u64::from(standing.late_since.is_some());
+            fleet.failing += u64::from(standing.failing);
             let since = item.last_success.map_or(item.since, |last| last.max(item.since));
             let is_long = fleet.at.since(since) >= NEVER_MS;
             fleet.without_point += u64::from(standing.state == ItemState::Never && is_long);
@@ -240,9 +253,20 @@ impl Fleet {
         );
         page.gauges(
             "tresor_coordinator_items_by_state",
-            "Items by state: ok; late; failing (the newest job failed); never (it has a schedule, but no point yet); no_schedule; unprotected. An item counts once, for the first true state in the order failing, never, late, no_schedule.",
+            "Items by state: ok; damaged (the newest point is); late; failing (the newest job failed); never (it has a schedule, but no point yet); no_schedule; unprotected. An item counts once, for the first true state in the order damaged, failing, never, late, no_schedule.",
             ["state"],
             ItemState::ALL.map(|state| ([label(state)], float(self.items[state as usize]))),
+        );
+        page.gauges(
+            "tresor_coordinator_verdict",
+            "1 for the verdict that `tresor status` and the console show: safe, not safe or damaged.",
+            ["state"],
+            [verdict::SAFE, verdict::NOT_SAFE, verdict::DAMAGED].map(|state| ([state], fact(self.verdict == state))),
+        );
+        page.gauge(
+            "tresor_coordinator_items_failing",
+            "Items whose newest job failed, including damaged ones.",
+            float(self.failing),
         );
         page.gauge(
             "tresor_coordinator_items_late",

@@ -6,7 +6,7 @@ use super::page::{Page, float, seconds};
 use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::owed::Behind;
-use crate::state::stores::Store;
+use crate::state::stores::FIRST_STORE;
 use crate::view::stores::state_text;
 
 /// A store, and how far it is.
@@ -19,21 +19,16 @@ struct Row<'s> {
     read: Time,
 }
 
-/// How a store stands, in a word. One that does not answer is away, whatever it has.
-fn state_word(store: &Store) -> &'static str {
-    match store.away {
-        Some(_) => "away",
-        None => state_text(store),
-    }
-}
-
 fn stores_of<'s>(state: &'s State, vault: &'s str, id: VaultId) -> Vec<Row<'s>> {
     let row = state.stores().get(&id).filter(|row| !row.is_alone());
     let several = row.into_iter().flat_map(|row| &row.stores);
     let several = several.map(|(number, store)| Row {
         vault,
         url: &store.url,
-        state: state_word(store),
+        state: match store.away {
+            Some(_) => "away",
+            None => state_text(state, id, *number),
+        },
         behind: state.behind(id, *number),
         read: store.read_at().unwrap_or(store.added),
     });
@@ -41,7 +36,7 @@ fn stores_of<'s>(state: &'s State, vault: &'s str, id: VaultId) -> Vec<Row<'s>> 
     let only = only.map(|only| Row {
         vault,
         url: &only.spec.url,
-        state: "whole",
+        state: state_text(state, id, state.stores().get(&id).map_or(FIRST_STORE, |row| row.main)),
         behind: Behind::default(),
         read: state.read_whole_at(id).unwrap_or(only.added),
     });
@@ -78,7 +73,7 @@ pub(super) fn show_stores(page: &Page, state: &State, vaults: &[(&str, VaultId)]
     let states = rows.iter().map(|row| ([row.vault, row.url, row.state], 1.0));
     page.gauges(
         "tresor_coordinator_store_state",
-        "1 for the state of a store of a vault: whole, copying, doubted, drained, away, taken over, being deleted.",
+        "1 for the state of a store of a vault: whole, copying, doubted, drained, away, lost, taken over, being deleted.",
         ["vault", "store", "state"],
         states,
     );

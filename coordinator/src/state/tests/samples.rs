@@ -16,7 +16,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{MachineId, TokenId};
 
 /// How many kinds of commands there are.
-pub(super) const KINDS: u8 = 75;
+pub(super) const KINDS: u8 = 77;
 
 /// Random numbers that are the same for the same seed: SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -628,7 +628,8 @@ impl Dice {
             73 => Command::NoteHosts {
                 hosts: self.some(|dice| (ItemId(dice.bytes()), dice.text())),
             },
-            74 => self.store_command(kind, vault),
+            74 | 75 => self.store_command(kind, vault),
+            76 => Command::ConfirmKeyCopy,
             _ => panic!("there are {KINDS} kinds"),
         }
     }

@@ -1,5 +1,6 @@
 //! Vaults with several stores: what counts as whole where, what is owed, and which store takes backups.
 
+mod conditions;
 mod keys;
 mod left_out;
 

@@ -1,12 +1,14 @@
 //! A game that has a row of every table and an entry of every kind: what the golden encodings are of.
 
 mod apart;
+mod conditions;
 mod copies;
 mod hosts;
 mod left_out;
 mod visits;
 
 pub(super) use apart::apart;
+pub(super) use conditions::conditions;
 pub(super) use copies::copies;
 pub(super) use hosts::hosts;
 pub(super) use left_out::left_out;

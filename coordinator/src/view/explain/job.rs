@@ -79,6 +79,7 @@ fn what(state: &State, id: JobId, job: &Job) -> String {
                 StoreTask::Verify(_) => "verifies",
                 StoreTask::Test => "tests whether a point can be restored from",
                 StoreTask::Empty => "deletes the data in",
+                StoreTask::Check => "checks which points can be restored from",
             };
             format!("{does} store {} of vault {vault}", shown(url.unwrap_or("?")))
         }

@@ -43,6 +43,10 @@ pub(super) fn hosts(state: &State) -> BTreeSet<&str> {
 /// What a sentence is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum About {
+    /// [`Causes`](super::causes::Causes) has all of it as one cause for each vault.
+    Damage,
+    /// A store that makes the verdict "not safe".
+    Danger,
     Vault,
     Store,
     Cluster,
@@ -60,8 +64,10 @@ pub(super) fn told(seen: Seen<'_>, items: &Items) -> Vec<(About, String)> {
         say(&mut said);
         all.extend(said.into_iter().map(|sentence| (about, sentence)));
     };
-    tell(About::Vault, &|said| damage(seen, items, said));
-    tell(About::Vault, &|said| verified(seen, said));
+    tell(About::Damage, &|said| damage(seen, items, said));
+    tell(About::Damage, &|said| verified(seen, said));
+    tell(About::Danger, &|said| stores::dangers(seen, said));
+    tell(About::Vault, &|said| many_places(seen, said));
     tell(About::Cluster, &|said| clock(seen, said));
     tell(About::Vault, &|said| vaults(seen, said));
     tell(About::Store, &|said| stores::sentences(seen, said));
@@ -75,6 +81,7 @@ pub(super) fn told(seen: Seen<'_>, items: &Items) -> Vec<(About, String)> {
     tell(About::Cluster, &|said| policies(seen, said));
     tell(About::Cluster, &|said| channels(seen, said));
     tell(About::Cluster, &|said| bounds(seen, said));
+    tell(About::Cluster, &|said| key_copy(seen, said));
     all
 }
 
@@ -153,6 +160,11 @@ fn verified(seen: Seen<'_>, said: &mut Vec<String>) {
                 verified.findings, verified.job
             ));
         }
+    }
+}
+
+fn many_places(seen: Seen<'_>, said: &mut Vec<String>) {
+    for (name, id) in seen.state.vaults_by_name() {
         if !seen.state.known_damage(id).is_exact() {
             said.push(format!(
                 "Vault {name} has many damaged places, so backups also store again what lies between them. Check its store, then run: tresor vault verify {name} --level all"
@@ -415,6 +427,15 @@ fn channels(seen: Seen<'_>, said: &mut Vec<String>) {
                 shown(&trouble.error)
             ));
         }
+    }
+}
+
+/// A home has recovery kits instead.
+fn key_copy(seen: Seen<'_>, said: &mut Vec<String>) {
+    if !seen.presence.is_of_home() && !seen.state.vaults().is_empty() && !seen.state.has_key_copy() {
+        said.push(String::from(
+            "Without the file cluster.key of a coordinator, no vault and no backup of the cluster opens. Keep a copy elsewhere, then run: tresor cluster confirm-key",
+        ));
     }
 }
 

@@ -16,6 +16,7 @@ use crate::state::rows::{Item, JobState};
 use crate::view::convert;
 use crate::view::error::shown;
 use crate::view::standing::{Board, ItemStanding, ItemState};
+use crate::view::verdict::is_damaged;
 
 /// Items that are told one by one. Of more their number is told.
 const OWN_MAX: usize = 5;
@@ -59,6 +60,10 @@ pub(super) struct Causes<'s> {
     workers: BTreeMap<&'s str, Vec<WorkerId>>,
     silent: Vec<WorkerId>,
     groups: BTreeMap<Why, Group>,
+    /// How many items have a damaged newest point in each vault.
+    damaged: BTreeMap<VaultId, u64>,
+    /// How many protected items depend on a silent worker, also those that are still safe.
+    stranded: BTreeMap<WorkerId, u64>,
 }
 
 impl<'s> Causes<'s> {
@@ -81,6 +86,8 @@ impl<'s> Causes<'s> {
             workers,
             silent,
             groups: BTreeMap::new(),
+            damaged: BTreeMap::new(),
+            stranded: BTreeMap::new(),
         }
     }
 
@@ -90,6 +97,16 @@ impl<'s> Causes<'s> {
     }
 
     pub(super) fn note(&mut self, id: ItemId, item: &Item, standing: &ItemStanding) {
+        if item.protected
+            && !self.silent.is_empty()
+            && let Why::Silent(worker) = self.why(id, item, standing, None)
+        {
+            *self.stranded.entry(worker).or_default() += 1;
+        }
+        if standing.state == ItemState::Damaged {
+            *self.damaged.entry(item.spec.vault).or_default() += 1;
+            return;
+        }
         if !is_unsafe(standing.state) {
             return;
         }
@@ -165,7 +182,16 @@ impl<'s> Causes<'s> {
             (rank(group.state), Reverse(group.items), name)
         });
         let has_waiting = groups.iter().any(|(why, _)| matches!(why, Why::Waits(_)));
-        let (mut told, mut others, mut own) = (Vec::new(), Vec::new(), 0);
+        let vaults = self.seen.state.vaults_by_name();
+        let mut told: Vec<v1::Cause> = vaults.filter_map(|(name, id)| self.damage(name, id)).collect();
+        let dangers = warnings.iter().filter(|(about, _)| *about == About::Danger);
+        told.extend(dangers.map(|(_, sentence)| v1::Cause {
+            kind: String::from("store"),
+            state: ItemState::Failing.text().to_owned(),
+            what: sentence.clone(),
+            ..v1::Cause::default()
+        }));
+        let (mut others, mut own) = (Vec::new(), 0);
         for (why, group) in &groups {
             own += usize::from(matches!(why, Why::Own(_)));
             match why {
@@ -176,17 +202,17 @@ impl<'s> Causes<'s> {
         told.extend(others.first().map(|state| more(*state, others.len() as u64)));
         let has_items = |id: &WorkerId| groups.iter().any(|(why, _)| *why == Why::Silent(*id));
         let idle = self.silent.iter().filter(|id| !has_items(id));
-        told.extend(idle.map(|id| self.silent_worker(*id, 0, WARNING)));
+        told.extend(idle.map(|id| self.silent_worker(*id, WARNING)));
         let is_news = |about: About| match about {
-            About::Host => false,
+            About::Host | About::Damage | About::Danger => false,
             About::Wait => !has_waiting,
             _ => true,
         };
         let warnings = warnings.iter().filter(|(about, _)| is_news(*about));
         told.extend(warnings.map(|(about, sentence)| v1::Cause {
             kind: String::from(match about {
-                About::Vault => "vault",
-                About::Store => "store",
+                About::Vault | About::Damage => "vault",
+                About::Store | About::Danger => "store",
                 About::Wait => "limit",
                 About::Cluster | About::Host => "cluster",
             }),
@@ -195,6 +221,41 @@ impl<'s> Causes<'s> {
             ..v1::Cause::default()
         }));
         told
+    }
+
+    /// All damage in a vault, as one cause.
+    fn damage(&self, name: &str, id: VaultId) -> Option<v1::Cause> {
+        let state = self.seen.state;
+        if !is_damaged(state, id) {
+            return None;
+        }
+        let (items, vault) = (self.damaged.get(&id).copied().unwrap_or(0), shell::word(name));
+        Some(v1::Cause {
+            kind: String::from("damage"),
+            name: name.to_owned(),
+            state: ItemState::Damaged.text().to_owned(),
+            what: match state.points_in(id).harmed {
+                0 => format!("A verify found damage in vault {name}"),
+                1 => format!("1 recovery point of vault {name} is damaged"),
+                points => format!("{points} recovery points of vault {name} are damaged"),
+            },
+            why: match items {
+                0 => String::from("No protected item has a damaged newest point. Check the store."),
+                items => format!(
+                    "The newest point of {} is damaged. Back up now, and check the store.",
+                    items_text(items)
+                ),
+            },
+            items,
+            which: (items > 0).then(|| v1::ListItemsRequest {
+                vault: name.to_owned(),
+                ..with_state(ItemState::Damaged.text())
+            }),
+            hint: match state.found_wrong(id) {
+                Some(verified) => format!("tresor job show {}", verified.job),
+                None => format!("tresor point list --vault {vault}"),
+            },
+        })
     }
 
     fn cause(&self, why: &Why, group: &Group) -> v1::Cause {
@@ -207,12 +268,12 @@ impl<'s> Causes<'s> {
             ..v1::ListItemsRequest::default()
         };
         let cause = match why {
-            Why::Silent(worker) => return self.silent_worker(*worker, group.items, group.state.text()),
+            Why::Silent(worker) => return self.silent_worker(*worker, group.state.text()),
             Why::NoWorker(host) => v1::Cause {
                 kind: String::from("host"),
                 name: host.clone(),
                 what: format!("No worker runs on {host}"),
-                why: format!("{items} have their disks there. Start a worker on it, or change the items."),
+                why: format!("It holds the disks of {items}. Start a worker on it, or change the items."),
                 which: Some(on_host(host)),
                 hint: String::from("tresor worker list"),
                 ..v1::Cause::default()
@@ -288,8 +349,8 @@ impl<'s> Causes<'s> {
         }
     }
 
-    fn silent_worker(&self, id: WorkerId, items: u64, state: &str) -> v1::Cause {
-        let seen = self.seen;
+    fn silent_worker(&self, id: WorkerId, state: &str) -> v1::Cause {
+        let (seen, items) = (self.seen, self.stranded.get(&id).copied().unwrap_or(0));
         let name = convert::worker_name(seen.state, id);
         let heard = seen.presence.heard(id);
         let since = heard.map(|heard| seen.now.plus(-seen.now_ms.saturating_sub(heard.at).cast_signed()));
@@ -301,12 +362,17 @@ impl<'s> Causes<'s> {
             },
             why: match items {
                 0 => String::from("No item depends on it alone."),
+                1 => String::from(
+                    "1 item has its disks there, and cannot be backed up. Existing points can be restored elsewhere.",
+                ),
                 items => format!(
-                    "{} have their disks there. Their points can be restored elsewhere.",
-                    items_text(items)
+                    "{items} items have their disks there, and cannot be backed up. Existing points can be restored elsewhere."
                 ),
             },
-            which: (items > 0).then(|| on_host(&name)),
+            which: (items > 0).then(|| v1::ListItemsRequest {
+                state: String::new(),
+                ..on_host(&name)
+            }),
             name,
             state: state.to_owned(),
             items,

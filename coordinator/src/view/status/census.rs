@@ -16,7 +16,7 @@ use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::Item;
 use crate::view::machine::machine_at;
-use crate::view::standing::{Board, ItemState};
+use crate::view::standing::{Board, ItemState, count};
 
 /// What "tonight" is: so long before and after now, milliseconds.
 const NIGHT_MS: i64 = 12 * 3600 * 1000;
@@ -91,9 +91,9 @@ impl Census {
 
     /// Of all items.
     pub(super) fn counts(&self) -> v1::ItemCounts {
-        let mut counts = Counts::default();
-        self.rows.iter().for_each(|row| counts.add(row.state));
-        counts.message()
+        let mut counts = v1::ItemCounts::default();
+        self.rows.iter().for_each(|row| count(&mut counts, row.state, 1));
+        counts
     }
 
     /// Looks for items. The order is that of the moment when this was made.
@@ -108,10 +108,10 @@ impl Census {
                     .get(&row.item)
                     .is_some_and(|item| search.takes((state, presence), (row.item, item), (&hosts, &words)))
         };
-        let mut counts = Counts::default();
+        let mut counts = v1::ItemCounts::default();
         let mut found: Vec<&Row> = Vec::new();
         for row in self.rows.iter().filter(fits) {
-            counts.add(row.state);
+            count(&mut counts, row.state, 1);
             if search.wanted.has(row.state) {
                 found.push(row);
             }
@@ -125,7 +125,7 @@ impl Census {
         }
         Found {
             items: found.into_iter().map(|row| row.item).collect(),
-            counts: counts.message(),
+            counts,
         }
     }
 }
@@ -133,40 +133,22 @@ impl Census {
 /// The place of a state in a list that begins with what is not safe.
 pub(super) fn rank(state: ItemState) -> usize {
     match state {
-        ItemState::Failing => 0,
-        ItemState::Never => 1,
-        ItemState::Late => 2,
-        ItemState::NoSchedule => 3,
-        ItemState::Ok => 4,
-        ItemState::Unprotected => 5,
+        ItemState::Damaged => 0,
+        ItemState::Failing => 1,
+        ItemState::Never => 2,
+        ItemState::Late => 3,
+        ItemState::NoSchedule => 4,
+        ItemState::Ok => 5,
+        ItemState::Unprotected => 6,
     }
 }
 
-/// Whether an item has no point that is as new as its policy asks for.
+/// Whether an item has no whole point that is as new as its policy asks for.
 pub(super) fn is_unsafe(state: ItemState) -> bool {
-    matches!(state, ItemState::Failing | ItemState::Never | ItemState::Late)
-}
-
-/// Items by the [`rank`] of their states.
-#[derive(Debug, Default)]
-struct Counts([u64; 6]);
-
-impl Counts {
-    fn add(&mut self, state: ItemState) {
-        self.0[rank(state)] += 1;
-    }
-
-    fn message(&self) -> v1::ItemCounts {
-        let [failing, never, late, no_schedule, ok, unprotected] = self.0;
-        v1::ItemCounts {
-            ok,
-            late,
-            failing,
-            never,
-            no_schedule,
-            unprotected,
-        }
-    }
+    matches!(
+        state,
+        ItemState::Damaged | ItemState::Failing | ItemState::Never | ItemState::Late
+    )
 }
 
 /// Items in which states are looked for.

@@ -21,7 +21,7 @@ pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
     let nothing = Sweep::default();
     for (name, id) in seen.state.vaults_by_name() {
         let row = seen.state.sweeps().get(&id).unwrap_or(&nothing);
-        said.extend(failed(name, row));
+        said.extend(failed(name, row).or_else(|| failing(seen, (name, id), row)));
         said.extend(lasts(seen, name, row));
         said.extend(waits(seen, (name, id), row));
         if let Some(room) = seen.presence.rooms.of(id).filter(|room| room.is_short()) {
@@ -60,7 +60,7 @@ fn failed(name: &str, row: &Sweep) -> Option<String> {
         let failed = cycle.failed.as_ref();
         let failed = failed.filter(|failed| failed.failure.kind != failure::Kind::Cancelled)?;
         return Some(format!(
-            "Could not delete what no point needs in vault {name}: {}. The cluster tries it again every hour: tresor explain job {}",
+            "Could not delete what no point needs in vault {name}: {}. The cluster tries it again: tresor explain job {}",
             shown(&failed.failure.message),
             failed.job
         ));
@@ -68,6 +68,26 @@ fn failed(name: &str, row: &Sweep) -> Option<String> {
     let why = row.ended.as_ref().map(|ended| shown(&ended.why));
     let why = why.filter(|why| row.failures > 0 && !why.is_empty())?;
     Some(format!("Could not free space in vault {name}: {why}"))
+}
+
+/// A part of the cycle that runs has failed, and has not ended it yet. In a home nothing happens before the next command.
+fn failing(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<String> {
+    let waiting = row.due().into_iter().filter_map(|part| seen.state.open_part(id, part));
+    let attempts =
+        waiting.filter_map(|job| Some((job, seen.state.jobs().get(&job)?.attempts.last()?.failure.as_ref()?)));
+    let ended = row
+        .cycle
+        .as_ref()?
+        .failed
+        .as_ref()
+        .map(|failed| (failed.job, &failed.failure));
+    let mut failures = attempts.chain(ended);
+    let (job, failure) =
+        failures.find(|(_, failure)| !matches!(failure.kind, failure::Kind::Cancelled | failure::Kind::Lost))?;
+    Some(format!(
+        "Could not free space in vault {name}: job {job} failed: {}",
+        shown(&failure.message)
+    ))
 }
 
 fn lasts(seen: Seen<'_>, name: &str, row: &Sweep) -> Option<String> {
@@ -107,6 +127,11 @@ fn short(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep, room: Room) -
         .flat_map(|list| &list.said.struck)
         .map(|struck| struck.bytes)
         .sum();
+    // What points need of struck packs is moved, and frees nothing.
+    let goes = row
+        .list
+        .as_ref()
+        .map_or(0, |list| goes.min(list.said.stored.saturating_sub(list.said.needed)));
     let held = seen.state.held_back_in(id).len();
     let helps = if row.is_paused {
         format!(

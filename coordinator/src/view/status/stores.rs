@@ -1,4 +1,4 @@
-//! Describes what is wrong with one of several stores of a vault, and what to do about it.
+//! Describes what is wrong with a store of a vault, and what to do about it.
 
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{PointId, VaultId};
@@ -9,12 +9,33 @@ use crate::state::stores::{Standing, Store, Stores};
 use crate::view::convert;
 use crate::view::error::shown;
 use crate::view::policy::span_in_words;
-use crate::view::stores::is_taken_over;
+use crate::view::stores::fault_of;
+use crate::view::verdict;
 
 /// A store may be in doubt for so long before it is told, milliseconds.
 const DOUBT_MS: i64 = 3600 * 1000;
 /// A store may be behind for so long, milliseconds.
 const BEHIND_MS: i64 = 24 * 3600 * 1000;
+
+pub(super) fn dangers(seen: Seen<'_>, said: &mut Vec<String>) {
+    for (name, id) in seen.state.vaults_by_name() {
+        for danger in verdict::dangers(seen.state, id) {
+            let lasted = danger
+                .since
+                .map(|since| seen.now.since(since))
+                .filter(|ms| *ms >= 60_000);
+            let began = lasted
+                .map(|ms| format!("This began {} ago. ", span_in_words(ms)))
+                .unwrap_or_default();
+            said.push(format!(
+                "Store {} of vault {name} {}. {began}{}",
+                shown(danger.url),
+                danger.what,
+                danger.cure
+            ));
+        }
+    }
+}
 
 pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
     for (name, id) in seen.state.vaults_by_name() {
@@ -33,17 +54,17 @@ pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
 
 /// What is wrong with a store: the worst of it, as the rest of a sentence.
 fn problem(seen: Seen<'_>, vault: VaultId, number: u16, store: &Store) -> Option<String> {
-    if is_taken_over(store) {
-        return Some(String::from(
-            "was taken over by somebody else, so nothing is written there. Take it out of the vault, or claim the vault again",
-        ));
+    if store.stays() && fault_of(seen.state, vault, number).is_some() {
+        // That is a danger.
+        return None;
     }
     let failing = store.failing.as_ref().map(|failing| &failing.newest.failure);
     let failing = failing.filter(|failure| failure.kind != failure::Kind::Cancelled);
     let why = failing.map(|failure| shown(&failure.message)).unwrap_or_default();
-    if let Some(since) = store.away {
-        let span = span_in_words(seen.now.since(since));
-        return Some(format!("has not answered for {span}: {why}"));
+    if failing.is_some() && !store.stays() {
+        return Some(format!(
+            "was not emptied: {why}. `tresor vault store fill` takes the removal back"
+        ));
     }
     if failing.is_some_and(|failure| failure.kind != failure::Kind::Retry) {
         return Some(format!("cannot be filled: {why}"));

@@ -192,7 +192,9 @@ impl Root {
             }
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
                 // Now one complete object has two names. The staged name goes with its guard, or with the next clean-up.
-                rustix::fs::linkat(&staged.folder, &staged.name, folder, leaf, AtFlags::empty())
+                let linked = rustix::fs::linkat(&staged.folder, &staged.name, folder, leaf, AtFlags::empty());
+                // We made this file. So "not permitted" means that the file system has no links, as with FUSE and FAT.
+                linked.map_err(|errno| if errno == Errno::PERM { Errno::OPNOTSUPP } else { errno })
             }
             moved => moved,
         };
@@ -211,11 +213,9 @@ impl Root {
         Failed::Error(match errno {
             Errno::EXIST => BackendError::Exists(name.into()),
             // For a file that could be written, only linking and renaming return these errors.
-            Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::MLINK => BackendError::refused(
-                "put",
-                name,
-                "the file system can neither link a file nor rename it without replacing another",
-            ),
+            Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::MLINK => {
+                BackendError::refused("put", name, crate::backend::Reason::NoLinks)
+            }
             errno => self.error("put", name, errno),
         })
     }

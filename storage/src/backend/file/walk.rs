@@ -5,7 +5,7 @@ use rustix::io::Errno;
 use tokio::sync::mpsc;
 
 use super::{FOLDER, Root};
-use crate::backend::{BackendError, Listed};
+use crate::backend::{BackendError, Listed, is_name};
 
 /// How deep a listing goes. The format has four levels of folders, and a link to a folder above would have no end.
 const DEPTH_MAX: usize = 16;
@@ -50,16 +50,14 @@ impl Root {
         };
         for entry in Dir::read_from(&fd).map_err(fail)? {
             let entry = entry.map_err(fail)?;
-            // Names that are not UTF-8 and staged files are not objects.
-            let Some(name) = entry.file_name().to_str().ok().filter(|name| !name.starts_with('#')) else {
+            // Staged files and foreign names are not objects. Foreign folders may not even be readable.
+            let name = entry.file_name().to_str().ok();
+            let Some(name) = name.filter(|name| is_name(&format!("{folder}{name}"))) else {
                 continue;
             };
-            if name == "." || name == ".." {
-                continue;
-            }
             let stat = match rustix::fs::statat(&fd, name, AtFlags::empty()) {
                 Ok(stat) => stat,
-                Err(Errno::NOENT) => continue,
+                Err(Errno::NOENT | Errno::LOOP) => continue,
                 Err(errno) => return Err(fail(errno)),
             };
             match FileType::from_raw_mode(stat.st_mode) {

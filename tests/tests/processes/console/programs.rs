@@ -86,4 +86,7 @@ fn the_commands_of_the_page_work() {
     assert_eq!(last["state"], "done", "{watched}");
     let refused: Value = serde_json::from_str(&call("CreateApiToken", "{}")).unwrap();
     assert_eq!(refused["error"]["kind"], "denied", "{refused}");
+    std::fs::write(cluster.path("large"), vec![b' '; (1 << 20) + 1]).unwrap();
+    let large: Value = serde_json::from_str(&call("GetStatus", "@large")).unwrap();
+    assert_eq!(large["error"]["kind"], "invalid", "{large}");
 }

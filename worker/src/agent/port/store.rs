@@ -103,6 +103,8 @@ pub enum StoreTask {
     Test,
     /// Deletes all of the vault's objects.
     Empty,
+    /// Finds the points that this store alone cannot restore. Mends nothing.
+    Check,
 }
 
 /// How far a store is, in entries of the log.

@@ -80,6 +80,7 @@ pub(super) fn store_work(work: &v1::StoreWork) -> Result<StoreWork, String> {
         }
         "test" => StoreTask::Test,
         "empty" => StoreTask::Empty,
+        "check" => StoreTask::Check,
         other => return Err(format!("nobody does {other:?} in a store")),
     };
     Ok(StoreWork {

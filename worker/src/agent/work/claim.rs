@@ -11,16 +11,16 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::StreamExt as _;
 use tresor_proto::damage::Damage;
-use tresor_storage::backend::{Backend, OpenStore};
+use tresor_storage::backend::OpenStore;
 use tresor_storage::catalogue::Catalogue;
 use tresor_storage::chunk::Profile;
 use tresor_storage::ids::ClusterId;
 use tresor_storage::keys::{Stretched, Unlock};
 use tresor_storage::sweep::List;
 use tresor_storage::vault::claim::{self, Claimant, ListedClaim, SETTLING, check_standing};
-use tresor_storage::vault::create::{Created, NewVault, Prepared, open_header};
+use tresor_storage::vault::create::{Created, NewVault, Prepared, has_objects, open_header};
 use tresor_storage::vault::header::Redundancy;
 use tresor_storage::vault::revisions::delete_strays;
 use tresor_storage::vault::{Vault, VaultError, names};
@@ -92,7 +92,7 @@ pub(super) async fn run(job: &Job, make: Option<&FirstSlot>) -> Result<Done, Job
     take_over(job, &vault).await
 }
 
-pub(super) fn vault_error(error: &JobError) -> Option<&VaultError> {
+pub(in crate::agent) fn vault_error(error: &JobError) -> Option<&VaultError> {
     match error {
         JobError::Worker(crate::WorkerError::Storage(error)) => match cause(error) {
             Error::Vault(error) => Some(error),
@@ -161,7 +161,7 @@ async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<Cr
 /// it. So if the vault has a point by now, somebody else wrote it, and a person has to decide.
 async fn claim_of_making(vault: &JobVault) -> Result<ListedClaim, JobError> {
     let backend = vault.vault.backend.as_ref();
-    if is_any_in(backend, names::POINTS).await? {
+    if has_objects(backend, names::POINTS).await? {
         return Err(JobError::NotAsMade {
             url: vault.url.clone(),
             what: String::from("it already contains points"),
@@ -180,11 +180,6 @@ async fn claim_of_making(vault: &JobVault) -> Result<ListedClaim, JobError> {
             .map_err(JobError::from),
         None => Err(VaultError::ClaimGone(String::from("of the making")).into()),
     }
-}
-
-async fn is_any_in(backend: &dyn Backend, folder: &'static str) -> Result<bool, Error> {
-    let first = backend.list(folder).try_next().await;
-    Ok(first.doing(|| format!("list {folder}"))?.is_some())
 }
 
 async fn take_over(job: &Job, vault: &JobVault) -> Result<Done, JobError> {

@@ -28,7 +28,10 @@ pub(super) async fn verify(job: &Job, number: u16, level: Level) -> Result<Done,
         ..verifying::expect(Scope::Vault, &logged)
     };
     job.enter(Stage::Verifying);
-    let target = Target::keyless(Arc::clone(&store.backend), lease.id);
+    let mut target = Target::keyless(Arc::clone(&store.backend), lease.id);
+    if let Some(named) = lease.stores.iter().find(|store| store.number == number) {
+        target = verifying::surveyed(job, target, &named.url, store.backend.as_ref()).await?;
+    }
     let progress = job.activity.count_verify();
     let verifying = verify::run(&target, level, &options, &progress);
     let mut report = job.unless_stopped(Box::pin(verifying)).await?;

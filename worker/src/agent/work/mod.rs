@@ -2,6 +2,7 @@
 
 mod backup;
 mod catalogue;
+mod check;
 mod claim;
 mod dates;
 mod delete;
@@ -31,7 +32,7 @@ use super::port::sweep::SweepStep;
 use super::port::{Outcome, Work};
 use crate::source::{DiskFormat, SourceSpec};
 
-pub(super) use claim::withdraw_claim;
+pub(super) use claim::{vault_error, withdraw_claim};
 pub(super) use restore::place_of;
 pub use verify::verify_report;
 
@@ -56,7 +57,11 @@ pub(super) async fn run(job: &Job) -> Result<Done, JobError> {
         Work::Backup(work) => Box::pin(backup::run(job, work)).await,
         Work::Restore(work) => Box::pin(restore::run(job, work)).await,
         Work::Verify(work) => Box::pin(verify::run(job, work)).await,
-        Work::Claim { make } => Box::pin(claim::run(job, make.as_ref())).await,
+        Work::Claim { make } => {
+            let done = Box::pin(claim::run(job, make.as_ref())).await?;
+            Box::pin(job.reports().survey(&job.lease.vault.url)).await;
+            Ok(done)
+        }
         Work::Catalogue { index } => Box::pin(catalogue::run(job, *index)).await,
         Work::Keys { name, revision } => Box::pin(keys::run(job, name, revision)).await,
         Work::Delete { is_empty } => Box::pin(delete::run(job, *is_empty)).await,
@@ -82,7 +87,7 @@ impl Work {
             // Another attempt may put a list meanwhile. Only what deletes must not go on.
             Self::Sweep(work) => work.step == SweepStep::Delete,
             // ◆ Two copy jobs may bring the same, but only one may delete.
-            Self::Store(work) => !matches!(work.task, StoreTask::Verify(_) | StoreTask::Test),
+            Self::Store(work) => !matches!(work.task, StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check),
             Self::Backup(_) | Self::Verify(_) | Self::Catalogue { .. } => false,
             // They only read, or belong to one process on this host, which the next attempt finds.
             Self::Serve(_) | Self::Files(_) | Self::Start(_) => false,

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::StreamExt as _;
 use tresor_proto::damage::Damage;
+use tresor_storage::Error;
 use tresor_storage::backend::{Backend, BackendError};
 use tresor_storage::copy::{Copy, Place, Sources, find_place_of_full, mend, mend_object};
+use tresor_storage::vault::create::has_objects;
 use tresor_storage::vault::{Vault, names};
 use tresor_storage::verify::{self, Finding, Options, Scope, Target, plan_marks};
-use tresor_storage::{Doing as _, Error};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
@@ -18,7 +18,7 @@ use tresor_vocabulary::level::Level;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::sweep::told;
-use super::{Done, delete, verify as verifying};
+use super::{Done, check, delete, verify as verifying};
 use crate::agent::asking::Asking;
 use crate::agent::error::JobError;
 use crate::agent::job::Job;
@@ -42,8 +42,10 @@ pub(super) async fn run(job: &Job, work: &StoreWork) -> Result<Done, JobError> {
         StoreTask::Copy { from, keeps } => copy(job, store, from, keeps).await,
         StoreTask::Verify(level) => verify(job, store, Some(level)).await,
         StoreTask::Test => verify(job, store, None).await,
+        StoreTask::Check => Box::pin(check::run(job, store)).await,
         StoreTask::Empty => {
             refuse_shared_place(job, store).await?;
+            Box::pin(check::refuse_last_copy(job, store)).await?;
             delete::empty(job, &store.url).await
         }
     }
@@ -75,8 +77,8 @@ async fn refuse_shared_place(job: &Job, store: &VaultStore) -> Result<(), JobErr
     }
 }
 
-async fn copy(job: &Job, store: &VaultStore, from: Reached, keeps: bool) -> Result<Done, JobError> {
-    let claim = job.claim()?;
+/// ◆ If the disk of a folder is not mounted, nobody fills the one on which the empty folder is. Nobody mounts a bucket, so an empty one is filled again.
+pub(super) async fn refuse_empty_folder(job: &Job, store: &VaultStore) -> Result<(), JobError> {
     let is_new = store.standing == StoreStanding::New;
     let place = match job.unless_stopped(job.vaults.opened(&store.url, is_new)).await {
         // That makes the folder of a new one.
@@ -84,13 +86,18 @@ async fn copy(job: &Job, store: &VaultStore, from: Reached, keeps: bool) -> Resu
         // Whoever opens the vault says what is wrong with it.
         opened => opened.ok().filter(|_| !is_new && store.url.starts_with("file:")),
     };
-    // ◆ If the disk of a folder is not mounted, nobody fills the one on which the empty folder is. Nobody mounts a bucket, so an empty one is filled again.
     if let Some(place) = place
         && job.unless_stopped(is_emptied(place.backend.as_ref())).await?
     {
         job.vaults.close(job.lease.vault.id, &store.url);
         return Err(WorkerError::from(CopyError::Emptied(store.url.clone())).into());
     }
+    Ok(())
+}
+
+async fn copy(job: &Job, store: &VaultStore, from: Reached, keeps: bool) -> Result<Done, JobError> {
+    let claim = job.claim()?;
+    refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
     job.unless_stopped(vault.lists.check(&vault.vault, claim.cluster, job.lease.session))
         .await?;
@@ -184,12 +191,12 @@ async fn is_emptied(store: &dyn Backend) -> Result<bool, Error> {
         Err(error) if matches!(cause(&error), Error::Backend(BackendError::Refused(..))) => return Ok(true),
         found => return Ok(!found?),
     }
-    let first = store.list(names::PACKS).next().await.transpose();
-    Ok(first.doing(|| format!("list {}", names::PACKS))?.is_none())
+    Ok(!has_objects(store, names::PACKS).await?)
 }
 
 /// Verifies one store, and mends from others what is damaged there. Only what is left is reported.
 async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<Done, JobError> {
+    refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
     let copies = vault.vault.copies();
     let member = copies.and_then(|copies| Some((copies, copies.member(store.number)?)));
@@ -211,7 +218,10 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<D
     };
     job.enter(Stage::Verifying);
     let there = Arc::new(vault.vault.in_store(Arc::clone(&member.backend)));
-    let (target, progress) = (Target::opened(there, None), job.activity.count_verify());
+    let (mut target, progress) = (Target::opened(there, None), job.activity.count_verify());
+    if level.is_some() {
+        target = verifying::surveyed(job, target, &store.url, member.backend.as_ref()).await?;
+    }
     let verifying = verify::run(&target, level.unwrap_or(Level::Recipes), &options, &progress);
     let mut report = job.unless_stopped(Box::pin(verifying)).await?;
     verifying::check(&report)?;

@@ -4,55 +4,102 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use tresor_proto::damage::Damage;
+use tresor_proto::v1::report_store_request::Finding;
 use tresor_storage::ids::ListId;
 use tresor_storage::index::{ChunkIndex, MemoryIndex};
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, SessionId};
 
 use super::{Done, catalogue};
 use crate::agent::asking::Asking;
 use crate::agent::error::JobError;
 use crate::agent::job::Job;
-use crate::agent::port::sweep::{ItemShare, SweepStep, SweepWork};
+use crate::agent::port::sweep::{ItemShare, SweepStep, SweepWork, Swept};
 use crate::agent::port::{AdoptedPoint, LoggedPoint, Outcome};
 use crate::agent::progress::Stage;
+use crate::agent::store_reports::StoreReports;
+use crate::agent::vaults::JobVault;
 use crate::backup::{Shares as _, Steering};
 use crate::blocking::blocking;
 use crate::control::ControlError;
 use crate::control::catalogue::read_newest;
-use crate::control::stores::check_claims;
+use crate::control::stores::check_all_claims;
 use crate::error::WorkerError;
 use crate::metrics::{Room, room_of};
-use crate::sweep::{self, SweepEngine, SweepPort};
+use crate::slots::Routed;
+use crate::sweep::{self, Evictor, SweepEngine, SweepPort};
 
 /// A store is full if less than one of so many bytes is free, as for the leader.
 const FULL: u64 = 100;
 /// Moves may take one of so many free bytes.
 const MOVED_OF_FREE: u64 = 4;
 
+/// Does the part. If the store takes no object, packs that no point needs are evicted.
 pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
-    let claim = job.claim()?;
     let vault = job.open_vault().await?;
-    let asks_index = matches!(work.step, SweepStep::Alone | SweepStep::Mark | SweepStep::Move);
-    let routed = match asks_index {
-        true => job.routed(&vault, claim).await?,
-        false => None,
+    let may_evict = !work.dry && matches!(work.step, SweepStep::Alone | SweepStep::Names | SweepStep::Delete);
+    match Box::pin(part(job, &vault, work)).await {
+        Err(error) if may_evict && error.kind() == Kind::Full => {}
+        done => return done,
+    }
+    let (engine, _) = engine(job, &vault, true).await?;
+    // A store that lacks its newest pack looks as if somebody had set it back.
+    let newest = job.lease.vault.stores.iter().filter_map(|store| store.last).collect();
+    let has_evicted = job
+        .unless_stopped(Box::pin(sweep::evict(&engine, work, &newest, &job.reports())))
+        .await?;
+    if has_evicted && work.step != SweepStep::Delete {
+        // The log has made this cycle void, and begins it anew.
+        return Ok(done(&vault, Swept::default()));
+    }
+    let urgent = SweepWork {
+        urgent: true,
+        ..work.clone()
     };
+    Box::pin(part(job, &vault, &urgent)).await
+}
+
+async fn part(job: &Job, vault: &JobVault, work: &SweepWork) -> Result<Done, JobError> {
     let url = vault.url.clone();
     let room = job
         .unless_stopped(async { Ok::<_, JobError>(blocking(move || room_of(&url)).await) })
         .await?;
     let work = &within(work, room);
-    let control = job.control(&vault, claim, Vec::new(), routed.clone());
+    let asks_index = matches!(work.step, SweepStep::Alone | SweepStep::Mark | SweepStep::Move);
+    let (engine, routed) = engine(job, vault, asks_index).await?;
+    job.enter(match work.step {
+        SweepStep::Delete => Stage::Deleting,
+        _ => Stage::Sweeping,
+    });
+    let steering = Steering {
+        progress: job.activity.count(),
+        cancel: job.stop.token(),
+    };
+    let swept = Box::pin(sweep::run_part(&engine, work, steering)).await?;
+    if let Some(routed) = routed {
+        // What was moved is found sooner.
+        routed.settle().await;
+    }
+    Ok(done(vault, swept))
+}
+
+async fn engine(job: &Job, vault: &JobVault, asks_index: bool) -> Result<(SweepEngine, Option<Routed>), JobError> {
+    let claim = job.claim()?;
+    let routed = match asks_index {
+        true => job.routed(vault, claim).await?,
+        false => None,
+    };
+    let control = job.control(vault, claim, Vec::new(), routed.clone());
     job.unless_stopped(control.check_log()).await?;
     let index: Arc<dyn ChunkIndex> = match &routed {
         Some(routed) => Arc::new(routed.clone()),
         None if asks_index => {
             job.enter(Stage::Indexing);
-            job.unless_stopped(job.vaults.index(&vault, claim)).await?
+            job.unless_stopped(job.vaults.index(vault, claim)).await?
         }
         None => Arc::new(MemoryIndex::default()),
     };
@@ -73,28 +120,31 @@ pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
         spill: job.vaults.spill_folder(),
         effort: job.effort,
     };
-    job.enter(match work.step {
-        SweepStep::Delete => Stage::Deleting,
-        _ => Stage::Sweeping,
-    });
-    let steering = Steering {
-        progress: job.activity.count(),
-        cancel: job.stop.token(),
-    };
-    let mut swept = Box::pin(sweep::run_part(&engine, work, steering)).await?;
-    if let Some(routed) = routed {
-        // What was moved is found sooner.
-        routed.settle().await;
-    }
+    Ok((engine, routed))
+}
+
+fn done(vault: &JobVault, mut swept: Swept) -> Done {
     let counts = Counts {
         requests: vault.meter().requests(),
         ..std::mem::take(&mut swept.counts)
     };
-    Ok(Done::Report {
+    Done::Report {
         outcome: Outcome::Swept(swept),
         counts,
         report: None,
-    })
+    }
+}
+
+#[async_trait]
+impl Evictor for StoreReports {
+    async fn fence(&self, packs: &Damage) -> Result<(), ControlError> {
+        let sent = self.send(&self.url, Finding::Evicting(packs.to_bytes().into())).await;
+        sent.map_err(|error| told(JobError::of_call("delete packs of the full store", error)))
+    }
+
+    async fn freed(&self, bytes: u64) {
+        self.offer(&self.url, Finding::Evicted(bytes)).await;
+    }
 }
 
 /// What a part does in a store with so much room. The leader may not know yet how full the store is: a node that runs for one command has just begun.
@@ -187,7 +237,7 @@ impl SweepPort for LeasePort {
     }
 
     async fn check_claim(&self) -> Result<(), ControlError> {
-        check_claims(&self.vault, self.claim).await
+        check_all_claims(&self.vault, self.claim).await
     }
 
     async fn doubt(&self, store: u16, why: &str) -> Result<(), ControlError> {

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tresor_proto::v1;
-use tresor_storage::Error;
+use tresor_storage::backend::Backend;
 use tresor_storage::verify::{self, Finding, Options, Report, Scope, Target};
+use tresor_storage::{Error, survey};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::ids::PointId;
@@ -36,7 +37,10 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<Done, JobError> 
     let options = options(job, work).await?;
     let index = Box::pin(job.index_for_reading(&vault, INDEX_PATIENCE)).await;
     job.enter(Stage::Verifying);
-    let target = Target::opened(Arc::clone(&vault.vault), index);
+    let mut target = Target::opened(Arc::clone(&vault.vault), index);
+    if work.point.is_none() {
+        target = surveyed(job, target, &job.lease.vault.url, vault.vault.backend.as_ref()).await?;
+    }
     let progress = job.activity.count_verify();
     let report = job
         .unless_stopped(Box::pin(verify::run(&target, level, &options, &progress)))
@@ -44,6 +48,19 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<Done, JobError> 
     check(&report)?;
     mark(job, &vault, &report).await;
     Ok(done(&vault, &report, work.point.is_none()))
+}
+
+/// Reports the lifecycle rules of the store at `url`, and tells the verify which packs are archived there. Folders have neither.
+pub(super) async fn surveyed(job: &Job, target: Target, url: &str, store: &dyn Backend) -> Result<Target, JobError> {
+    let surveying = async {
+        job.reports().survey(url).await;
+        if url.starts_with("file:") {
+            return Ok::<_, Error>(target);
+        }
+        let is_suspected = !job.lease.vault.damage.is_empty();
+        Ok(target.with_archived(survey::archived(store, is_suspected).await?))
+    };
+    job.unless_stopped(surveying).await
 }
 
 /// Whether a verify came to its end and knew everything that it met.

@@ -181,6 +181,19 @@ async fn status_and_explanations_are_of_now() {
         (report.coordinators[0].name.as_str(), report.coordinators[0].leader),
         ("c1", true)
     );
+    assert!(
+        matches!(&report.attention[..], [only] if only.contains("cluster.key")),
+        "{report:?}"
+    );
+    call!(
+        cluster,
+        confirm_key_copy,
+        v1::ConfirmKeyCopyRequest {
+            idempotency_key: key(1)
+        }
+    )
+    .unwrap();
+    let report = call!(cluster, get_status, v1::GetStatusRequest::default()).unwrap();
     assert_eq!(report.attention, [""; 0]);
     let explain = |kind: &str, name: &str| v1::ExplainRequest {
         kind: kind.to_owned(),

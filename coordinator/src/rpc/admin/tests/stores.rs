@@ -4,9 +4,22 @@ use tresor_vocabulary::ids::{ItemId, PointId};
 
 use super::*;
 use crate::rpc::admin::stores::check_deletion;
+use crate::state::State;
 use crate::state::command::{
-    Command, CommittedPoint, Completion, Copied, Outcome, PartPut, Placed, StoreChange, StoreTask, Work,
+    Command, CommittedPoint, Completion, Copied, Lifecycle, Outcome, PartPut, Placed, StoreChange, StoreFinding,
+    StoreTask, Work,
 };
+use crate::testing::examined;
+
+/// As `call`, while a worker finds these points harmed in each store that the call has checked.
+macro_rules! checked {
+    ($cluster:expr, $harmed:expr, $method:ident, $message:expr) => {
+        tokio::select! {
+            answer = async { call!($cluster, $method, $message) } => answer,
+            () = $cluster.checks($harmed) => unreachable!(),
+        }
+    };
+}
 
 fn adds(number: u8, url: &str) -> v1::AddStoreRequest {
     v1::AddStoreRequest {
@@ -69,11 +82,18 @@ async fn a_store_changes_in_one_way_at_a_time() {
     let cluster = Cluster::start();
     let only = v1::SetStoreRequest {
         store: String::from("0"),
-        read_every: String::from("7d"),
+        action: String::from("drain"),
         ..sets(9)
     };
     let status = refused(call!(cluster, set_store, only), "fenced");
     assert!(status.message().contains("has only this store"), "{}", status.message());
+    let read = v1::SetStoreRequest {
+        store: String::from("0"),
+        read_every: String::from("7d"),
+        ..sets(10)
+    };
+    call!(cluster, set_store, read).unwrap();
+    assert_eq!(vault(&cluster).await.read_every, "7d");
     call!(cluster, add_store, adds(1, "s3://eu-2/main")).unwrap();
     let drain = |number| v1::SetStoreRequest {
         action: String::from("drain"),
@@ -162,7 +182,7 @@ async fn a_fail_over_says_what_only_the_other_side_has() {
         (dry.only_there, dry.points[0].id.as_str()),
         (1, point.to_string().as_str())
     );
-    assert!(call!(cluster, fail_over, turn(4, false, false)).unwrap().waits);
+    assert!(checked!(cluster, &[], fail_over, turn(4, false, false)).unwrap().waits);
     assert_eq!(vault(&cluster).await.turning, [1]);
     let turned = call!(cluster, fail_over, turn(5, true, false)).unwrap();
     assert!(!turned.waits);
@@ -189,6 +209,51 @@ fn turns(number: u8, now: bool) -> v1::FailOverRequest {
         now,
         dry_run: false,
     }
+}
+
+#[tokio::test]
+async fn only_a_store_that_has_passed_its_check_and_has_no_expiry_rule_counts_as_a_copy() {
+    let remove = |number| v1::RemoveStoreRequest {
+        idempotency_key: key(number),
+        vault: String::from("main"),
+        store: String::from("0"),
+        delete_data: true,
+        ..v1::RemoveStoreRequest::default()
+    };
+    let mut cluster = with_two_regions().await;
+    let web = cluster.node.protects("web", MAIN, None);
+    let point = cluster.makes_point_in(web, &[0, 1]);
+    let harmed = [point];
+    refused(checked!(cluster, &harmed, remove_store, remove(2)), "fenced");
+    assert_eq!(vault(&cluster).await.stores[1].state, "doubted");
+
+    cluster = with_two_regions().await;
+    let rule = |expiry: &str| Command::NoteStore {
+        vault: MAIN,
+        store: 1,
+        finding: StoreFinding::Lifecycle(Lifecycle {
+            has_versions: false,
+            expiry: expiry.to_owned(),
+        }),
+    };
+    cluster.node.does(rule("tomorrow"));
+    let status = refused(checked!(cluster, &[], remove_store, remove(2)), "fenced");
+    assert!(status.message().contains("expiry rule"), "{}", status.message());
+    cluster.node.does(rule(""));
+    checked!(cluster, &[], remove_store, remove(3)).unwrap();
+
+    // Nothing was deleted yet, so the removal can be taken back.
+    let fill = v1::SetStoreRequest {
+        store: String::from("0"),
+        action: String::from("fill"),
+        ..sets(4)
+    };
+    assert_eq!(call!(cluster, set_store, fill).unwrap().state, "doubted");
+    assert!(
+        cluster
+            .node
+            .read(|state| state.open_store_job(MAIN, 0, StoreTask::Empty).is_none())
+    );
 }
 
 #[tokio::test]
@@ -248,7 +313,7 @@ async fn backups_always_write_to_as_many_stores_as_somebody_wants() {
         delete_data: true,
         ..v1::RemoveStoreRequest::default()
     };
-    call!(cluster, remove_store, remove).unwrap();
+    checked!(cluster, &[], remove_store, remove).unwrap();
     assert_eq!(vault(&cluster).await.least, 1);
 }
 
@@ -316,9 +381,9 @@ async fn points_that_go_with_a_lost_store_are_named() {
         lost: true,
         dry_run,
     };
-    let tried = call!(cluster, remove_store, remove(2, true)).unwrap();
+    let tried = checked!(cluster, &[], remove_store, remove(2, true)).unwrap();
     assert_eq!(vault(&cluster).await.stores.len(), 2, "nothing was taken out");
-    let removed = call!(cluster, remove_store, remove(3, false)).unwrap();
+    let removed = checked!(cluster, &[], remove_store, remove(3, false)).unwrap();
     assert_eq!(vault(&cluster).await.stores, []);
     for said in [tried, removed] {
         let named = said.points.iter().map(|point| (&point.id, &point.item_name));
@@ -373,6 +438,24 @@ async fn a_point_says_which_stores_can_restore_it() {
 }
 
 impl Cluster {
+    /// Ends every check job, for ever.
+    async fn checks(&self, harmed: &[PointId]) {
+        let mut node = self.node.clone();
+        loop {
+            let open = |state: &State| [0, 1].map(|store| state.open_store_job(MAIN, store, StoreTask::Check));
+            for job in node.read(open).into_iter().flatten() {
+                node.ends_well(job, self.worker, examined(harmed.len() as u64, harmed));
+                let epoch = node.read(|state| state.jobs().get(&job).unwrap().attempts[0].epoch);
+                let report = v1::Report {
+                    verify: Some(v1::VerifyReport::default()),
+                    ..v1::Report::default()
+                };
+                self.presence.lock().unwrap().note_report(job, epoch, report);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// The copy job of a new store has done everything.
     fn fills(&mut self, store: u16) {
         self.fills_but(store, &[]);

@@ -53,7 +53,7 @@ impl Player {
                 };
                 Outcome::Copied { counts, copied }
             }
-            StoreTask::Verify(_) | StoreTask::Test => Outcome::Examined(Examination {
+            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => Outcome::Examined(Examination {
                 counts,
                 harmed: Vec::new(),
                 findings: self.dice.below(2),
@@ -113,6 +113,15 @@ impl Player {
                 return (
                     Actor::Worker(self.worker()),
                     Command::NoteDeleted { vault, store, points },
+                );
+            }
+            3 if self.dice.one_in(4) => Command::ConfirmKeyCopy,
+            5 => {
+                let faults = [None, Some((Fault::Away, String::new()))];
+                let finding = StoreFinding::Access(self.dice.pick(&faults).unwrap());
+                return (
+                    Actor::Worker(self.worker()),
+                    Command::NoteStore { vault, store, finding },
                 );
             }
             8 => Command::SetLeast {

@@ -56,6 +56,16 @@ impl Dice {
                 epoch: Epoch(self.next()),
                 points: self.some(Self::point),
             },
+            75 => Command::NoteStore {
+                vault,
+                store,
+                finding: match self.below(4) {
+                    0 => StoreFinding::Access(Some((Fault::Lost, self.text()))),
+                    1 => StoreFinding::Suspicion(self.text(), Some(self.point())),
+                    2 => StoreFinding::Evicting(self.damage()),
+                    _ => StoreFinding::Evicted(self.next()),
+                },
+            },
             _ => panic!("there are {KINDS} kinds"),
         }
     }

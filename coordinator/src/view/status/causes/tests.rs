@@ -59,12 +59,12 @@ fn a_silent_host_is_one_cause_however_many_items_it_has() {
     let causes: Vec<_> = report.causes.iter().map(told).collect();
     assert_eq!(
         causes[..2],
-        [("host", "kvm-14", "failing", 3), ("item", "e", "failing", 1)]
+        [("host", "kvm-14", "failing", 4), ("item", "e", "failing", 1)]
     );
     let host = &report.causes[0];
     assert_eq!(host.what, "kvm-14 has not answered since 2026-11-20T11:00:00Z");
     let which = host.which.as_ref().unwrap();
-    assert_eq!((which.host.as_str(), which.state.as_str()), ("kvm-14", "not safe"));
+    assert_eq!((which.host.as_str(), which.state.as_str()), ("kvm-14", ""));
     assert_eq!(report.silent, 1);
     assert!(
         report

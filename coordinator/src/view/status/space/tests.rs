@@ -68,6 +68,7 @@ impl Told {
             bytes: 3 << 10,
         };
         let said = ListSaid {
+            stored: 3 << 10,
             struck: vec![struck],
             ..ListSaid::default()
         };
@@ -114,7 +115,7 @@ fn a_cycle_that_fails_or_never_ends_is_told() {
     told.story
         .ends_badly(job, told.story.worker, failure::Kind::Denied, "nobody may delete");
     told.says(&format!(
-        "Could not delete what no point needs in vault main: nobody may delete. The cluster tries it again every hour: tresor explain job {job}"
+        "Could not delete what no point needs in vault main: nobody may delete. The cluster tries it again: tresor explain job {job}"
     ));
     told.part(begin, SweepPart::Delete);
     told.pause(true);
@@ -197,5 +198,33 @@ fn workers_of_an_older_version_are_named() {
     told.begins();
     told.says(
         "Workers of an older version get nothing to do, because they do not know all that this cluster does. Update tresor on: w2",
+    );
+}
+
+#[test]
+fn what_a_cycle_only_moves_is_no_gain() {
+    let mut told = Told::new();
+    let begin = told.begins();
+    let job = told.part(begin, SweepPart::Alone);
+    let said = ListSaid {
+        stored: 15,
+        needed: 11,
+        struck: vec![Struck {
+            at: 0,
+            packs: 3,
+            bytes: 15,
+        }],
+        ..ListSaid::default()
+    };
+    let swept = Swept {
+        counts: Counts::default(),
+        list: Some(said),
+        freed: None,
+    };
+    told.story.ends_well(job, told.story.worker, Outcome::Swept(swept));
+    told.story.does(Command::CountList { vault: MAIN, begin });
+    assert_eq!(
+        crate::view::sweep::message(&told.story.state, MAIN).unwrap().waits[0].bytes,
+        4
     );
 }

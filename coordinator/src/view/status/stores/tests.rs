@@ -148,7 +148,9 @@ fn a_store_that_does_not_answer_is_told_with_the_reason() {
     story.advance(2 * HOUR);
     says(
         &story,
-        &["Store s3://eu-2/main of vault main has not answered for 2 hours: the connection was refused"],
+        &[
+            "Store s3://eu-2/main of vault main does not answer: the connection was refused. This began 2 hours ago. Mend it, or replace the store",
+        ],
     );
 }
 
@@ -165,7 +167,7 @@ fn what_keeps_a_store_from_being_filled_is_told_at_once() {
     says(
         &story,
         &[
-            "Store s3://eu-2/main of vault main was taken over by somebody else, so nothing is written there. Take it out of the vault, or claim the vault again",
+            "Store s3://eu-2/main of vault main was taken over, so no backup counts here: cluster 7 has claimed it. The other site holds the vault now. Take this store out only if both sites are to go on apart",
         ],
     );
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tresor_proto::damage::Damage;
-use tresor_proto::v1::{RestorePlan, UnfinishedDisk};
+use tresor_proto::v1::{ReportStoreRequest, RestorePlan, UnfinishedDisk};
 use tresor_storage::catalogue::Hidden;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, SessionId, WorkerId};
@@ -309,6 +309,10 @@ impl Coordinator for AsWorker {
         let heard = self.fake.hear("doubt_store")?;
         self.fake.state().owed.doubt(store, why, damage);
         Self::answer(heard, Ok(()))
+    }
+
+    async fn report_store(&self, _: &ReportStoreRequest) -> Result<(), CallError> {
+        Self::answer(self.fake.hear("report_store")?, Ok(()))
     }
 
     /// This cluster's workers keep an index each.

@@ -1,0 +1,381 @@
+//! No command gives up the last whole copy of a point, whatever the log believes about the other stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use crate::common::node::points;
+use crate::common::{Site, files, noise};
+use crate::stores::{assert_restores, back_up};
+
+/// The exit code of a refusal.
+const HELD: i32 = 6;
+
+/// A home whose vault is in the folders `a` and `b`.
+fn two_stores() -> Site {
+    let site = Site::new();
+    site.json(&[
+        "vault",
+        "create",
+        "main",
+        "--store",
+        &site.url("a"),
+        "--store",
+        &site.url("b"),
+    ]);
+    site
+}
+
+fn rename(site: &Site, from: &str, to: &str) {
+    std::fs::rename(site.path(from), site.path(to)).unwrap();
+}
+
+#[test]
+fn a_store_stays_while_the_other_one_is_empty_or_not_mounted() {
+    let site = two_stores();
+    let point = back_up(&site, 1);
+    let before = files(&site.path("a/packs"));
+    let remove = ["vault", "store", "remove", "main", "0", "--yes"];
+    let delete = [&remove[..], &["--delete-data"]].concat();
+    rename(&site, "b", "unmounted");
+    site.says(&delete, HELD, &["nothing was changed", "its disk is mounted"]);
+    std::fs::create_dir(site.path("b")).unwrap();
+    assert_eq!(
+        site.json(&["vault", "store", "list", "main"])["stores"][1]["state"],
+        "away"
+    );
+    for command in [
+        &delete[..],
+        &remove[..],
+        &["vault", "fail-over", "main", "--to", &site.url("b")],
+    ] {
+        site.says(command, HELD, &["nothing was changed"]);
+    }
+    assert_eq!(files(&site.path("a/packs")), before);
+    assert_restores(&site, &point, &[]);
+    site.says(&["status", "--check"], 1, &["1 store is in danger"]);
+}
+
+#[test]
+fn a_store_goes_only_when_the_other_one_has_its_lost_pack_again() {
+    let site = two_stores();
+    let points = [back_up(&site, 1), back_up(&site, 2)];
+    std::fs::remove_file(&files(&site.path("b/packs"))[0]).unwrap();
+    let delete = ["vault", "store", "remove", "main", "0", "--delete-data", "--yes"];
+    site.says(&delete, HELD, &["cannot restore all points"]);
+    site.says(&delete, 0, &["its data are deleted"]);
+    assert!(files(&site.path("a")).is_empty());
+    for point in &points {
+        assert_restores(&site, point, &[]);
+    }
+}
+
+#[test]
+fn whoever_calls_a_store_lost_is_told_what_the_other_one_lacks() {
+    let site = two_stores();
+    let (point, _) = back_up(&site, 1);
+    std::fs::remove_dir_all(site.path("b/packs")).unwrap();
+    let remove = ["vault", "store", "remove", "main", "0", "--lost"];
+    site.says(&remove, 2, &["leaves 1 recovery point damaged", &point[..12]]);
+    let removed = site.json(&[&remove[..], &["--yes"]].concat());
+    assert_eq!(removed["damaged"][0]["point"], point.as_str(), "{removed}");
+    site.says(&["status", "--check"], 3, &["1 recovery point is damaged"]);
+}
+
+#[test]
+fn a_store_in_memory_replaces_none() {
+    let site = Site::new();
+    let point = back_up(&site, 1);
+    let replace = ["vault", "store", "replace", "main", "0", "memory://x", "--yes"];
+    site.says(&replace, 2, &["must be a folder or a bucket"]);
+    assert_restores(&site, &point, &[]);
+}
+
+#[test]
+fn whoever_forgets_a_point_reads_its_date_and_that_it_is_the_last() {
+    let site = Site::new();
+    let image = site.file("web.img", noise(1, 4096));
+    let kept = site.json(&["backup", &image, "--keep-until", "2100-01-01"]);
+    let (other, _) = back_up(&site, 2);
+    let plain = site.says(&["point", "remove", &other, "--forget", "--yes"], 0, &["is given up"]);
+    assert!(!plain.stdout.contains("although"), "{plain}");
+    let forget = ["point", "remove", kept["point"].as_str().unwrap(), "--forget"];
+    let words = ["kept until 2100-01-01", "the last point of its item"];
+    site.says(&forget, 2, &words);
+    site.says(&[&forget[..], &["--yes"]].concat(), 0, &words);
+}
+
+#[test]
+fn a_former_holder_is_fenced_and_what_it_acknowledged_returns_with_its_store() {
+    let (old, new) = (Site::new(), Site::new());
+    let (a, b, kit) = (old.url("a"), old.url("b"), old.text("kit"));
+    old.json(&["vault", "create", "main", "--store", &a]);
+    old.json(&["vault", "store", "add", "main", &b, "--role", "follows"]);
+    old.json(&["vault", "recovery-kit", "main", "--out", &kit]);
+    let mut acknowledged = vec![back_up(&old, 1)];
+    rename(&old, "b", "cut off");
+    acknowledged.extend([back_up(&old, 2), back_up(&old, 3)]);
+    rename(&old, "cut off", "b");
+
+    new.json(&["vault", "take-over", "main", "--store", &b, "--recovery-kit", &kit]);
+    acknowledged.push(back_up(&new, 4));
+    new.json(&["vault", "sweep", "main", "--now", "--yes"]);
+    // The higher claim is only in the store that follows.
+    old.says(&["backup", &old.text("web.img")], HELD, &["took the vault over"]);
+    old.says(&["status", "--check"], 1, &["was taken over"]);
+
+    new.json(&["vault", "store", "add", "main", &a, "--yes"]);
+    new.json(&["vault", "sweep", "main", "--now", "--yes"]);
+    let restored = points(&new).into_iter().map(|point| {
+        let copy = new.text("back.img");
+        new.json(&[
+            "restore",
+            point["point"].as_str().unwrap(),
+            "--to",
+            &copy,
+            "--overwrite",
+        ]);
+        blake3::hash(&std::fs::read(copy).unwrap()).to_string()
+    });
+    let expected = acknowledged.iter().map(|(_, bytes)| blake3::hash(bytes).to_string());
+    assert_eq!(restored.collect::<BTreeSet<_>>(), expected.collect::<BTreeSet<_>>());
+}
+
+#[test]
+fn foreign_names_in_any_folder_end_no_command() {
+    let site = Site::new();
+    let point = back_up(&site, 1);
+    let (url, kit) = (site.url("home/stores/main"), site.text("kit"));
+    site.json(&["vault", "recovery-kit", "main", "--out", &kit]);
+    for folder in [
+        "", "points", "keys", "packs", "index", "cluster", "catalog", "lists", "cycles", "moved",
+    ] {
+        for name in [".DS_Store", "._0.pb", "@eaDir/x@SynoEAStream", "0.pb (1)"] {
+            site.file(&format!("home/stores/main/./{folder}/{name}"), "x");
+        }
+    }
+    let with_kit = ["--home", &site.text("other"), "--store", &url, "--recovery-kit", &kit];
+    assert_restores(&site, &point, &with_kit);
+    for command in [
+        &["status", "--check"][..],
+        &["vault", "verify"],
+        &["vault", "sweep", "main", "--now", "--yes"],
+    ] {
+        let ran = site.says(command, 0, &[]);
+        assert!(!ran.stderr.contains("WARN"), "{ran}");
+    }
+    site.json(&["vault", "store", "add", "main", &site.url("second"), "--yes"]);
+    site.json(&[&["vault", "take-over", "main"], &with_kit[..]].concat());
+}
+
+#[test]
+fn a_vault_without_its_header_is_not_called_absent_and_none_is_made_over_it() {
+    let site = Site::new();
+    back_up(&site, 1);
+    let (url, kit) = (site.url("home/stores/main"), site.text("kit"));
+    site.json(&["vault", "recovery-kit", "main", "--out", &kit]);
+    std::fs::remove_file(site.path("home/stores/main/vault.pb")).unwrap();
+    let words = ["its header vault.pb is gone", "do not make a new vault"];
+    site.says(
+        &[
+            "restore",
+            "web",
+            "--to",
+            "back.img",
+            "--store",
+            &url,
+            "--recovery-kit",
+            &kit,
+        ],
+        4,
+        &words,
+    );
+    let other = Site::new();
+    other.says(&["vault", "create", "main", "--store", &url], 4, &words);
+    // After that failure, a backup does not quietly go to the local disk.
+    let backup = other.run(&["backup", &site.text("web.img")]);
+    assert!(backup.code != 0 && !other.path("home/stores/main").exists(), "{backup}");
+}
+
+/// A home, and what is really in the folders of its stores.
+struct World {
+    site: Site,
+    dice: blake3::OutputReader,
+    /// Each point with its bytes, and the objects that it needs. No two points share data.
+    points: BTreeMap<String, (Vec<u8>, Vec<PathBuf>)>,
+    folders: usize,
+    /// Stores that have left the vault.
+    removals: usize,
+}
+
+impl World {
+    fn below(&mut self, end: usize) -> usize {
+        let mut byte = [0];
+        self.dice.fill(&mut byte);
+        usize::from(byte[0]) % end
+    }
+
+    /// The folders of the vault's stores.
+    fn stores(&self) -> Vec<String> {
+        let entry = &self.site.json(&["vault", "store", "list", "main"]);
+        let several = entry["stores"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|store| store["url"].clone());
+        let mut urls: Vec<Value> = several.collect();
+        if urls.is_empty() {
+            urls.push(self.site.json(&["vault", "list"])["vaults"][0]["url"].clone());
+        }
+        urls.iter()
+            .map(|url| url.as_str().unwrap().rsplit('/').next().unwrap().to_owned())
+            .collect()
+    }
+
+    fn objects(&self, folder: &str) -> BTreeSet<PathBuf> {
+        let root = self.site.path(folder);
+        let all = if root.exists() { files(&root) } else { Vec::new() };
+        all.iter()
+            .map(|path| path.strip_prefix(&root).unwrap().to_owned())
+            .collect()
+    }
+
+    /// The points that one of these stores restores alone, each with that folder. An unmounted disk still has its data.
+    fn whole(&self, stores: &[String]) -> BTreeMap<String, String> {
+        let mut whole = BTreeMap::new();
+        for folder in stores
+            .iter()
+            .flat_map(|store| [store.clone(), format!("{store}.unmounted")])
+        {
+            let objects = self.objects(&folder);
+            let opens =
+                objects.contains(&PathBuf::from("vault.pb")) && objects.iter().any(|name| name.starts_with("keys"));
+            let has_all = |needs: &[PathBuf]| opens && needs.iter().all(|name| objects.contains(name));
+            let points = self.points.iter().filter(|(_, (_, needs))| has_all(needs));
+            whole.extend(points.map(|(point, _)| (point.clone(), folder.clone())));
+        }
+        whole
+    }
+
+    fn back_up(&mut self, stores: &[String]) {
+        let all = |world: &Self| {
+            stores
+                .iter()
+                .flat_map(|store| world.objects(store))
+                .collect::<BTreeSet<_>>()
+        };
+        let (before, mut bytes) = (all(self), vec![0; 50_000]);
+        self.dice.fill(&mut bytes);
+        let made = self.site.run(&["--json", "backup", &self.site.file("web.img", &bytes)]);
+        if made.code == 0 {
+            let is_needed = |name: &&PathBuf| name.starts_with("packs") || name.starts_with("points");
+            let needs = all(self).difference(&before).filter(is_needed).cloned().collect();
+            self.points
+                .insert(made.value()["point"].as_str().unwrap().to_owned(), (bytes, needs));
+        }
+    }
+
+    fn harm(&mut self, store: &str) {
+        let (folder, disk) = (self.site.path(store), self.site.path(&format!("{store}.unmounted")));
+        if disk.exists() {
+            // The disk is mounted again, and hides what was written to its mount point.
+            let _ = std::fs::remove_dir_all(&folder);
+            return std::fs::rename(disk, folder).unwrap();
+        }
+        match self.below(5) {
+            0 => {
+                std::fs::remove_dir_all(&folder).unwrap();
+                std::fs::create_dir(&folder).unwrap();
+            }
+            how @ (1 | 2) => {
+                std::fs::rename(&folder, disk).unwrap();
+                if how == 1 {
+                    std::fs::create_dir(&folder).unwrap();
+                }
+            }
+            how => {
+                let is_prey = |name: &PathBuf| how == 3 || name.starts_with("packs") || name.starts_with("points");
+                for name in self.objects(store).into_iter().filter(is_prey) {
+                    if self.below(3) == 0 {
+                        std::fs::remove_file(folder.join(name)).unwrap();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Runs a command that changes the stores, and checks the property.
+    fn change(&mut self, stores: &[String], store: &str) {
+        self.folders += 1;
+        let (url, new) = (self.site.url(store), self.site.url(&format!("s{}", self.folders)));
+        let command: &[&str] = match self.below(if stores.len() > 1 { 8 } else { 2 }) {
+            0 => &["store", "add", "main", &new, "--yes"],
+            1 => &["store", "replace", "main", &url, &new, "--yes"],
+            2 => &["store", "remove", "main", &url, "--yes"],
+            3 | 4 => &["store", "remove", "main", &url, "--delete-data", "--yes"],
+            5 => &["store", "remove", "main", &url, "--lost", "--yes"],
+            6 => &["fail-over", "main", "--to", &url],
+            _ => &["fail-over", "main", "--to", &url, "--now"],
+        };
+        let before = self.whole(stores);
+        let ran = self.site.run(&[&["--json", "vault"], command].concat());
+        eprintln!("{ran}");
+        let left = self.stores();
+        self.removals += stores.iter().filter(|store| !left.contains(store)).count();
+        let after = self.whole(&left);
+        for point in before.keys().filter(|point| !after.contains_key(*point)) {
+            let is_told = command.contains(&"--lost") && ran.stdout.contains(point);
+            assert!(
+                is_told,
+                "point {point} was whole in {}, and is not in {left:?}: {ran}",
+                before[point]
+            );
+        }
+    }
+}
+
+/// Harms stores and changes them in a random order. Returns how many stores have left the vault.
+fn play(seed: u64) -> usize {
+    eprintln!("seed {seed}");
+    let mut world = World {
+        site: two_stores(),
+        dice: blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof(),
+        points: BTreeMap::new(),
+        folders: 0,
+        removals: 0,
+    };
+    let mut stores = world.stores();
+    world.back_up(&stores);
+    for _ in 0..12 {
+        let store = stores[world.below(stores.len())].clone();
+        match world.below(6) {
+            0 => world.back_up(&stores),
+            1 | 2 => world.harm(&store),
+            _ => {
+                world.change(&stores, &store);
+                stores = world.stores();
+            }
+        }
+    }
+    // What this test calls whole is whole.
+    let key = files(&world.site.path("home/keys")).remove(0);
+    for (point, folder) in world.whole(&stores) {
+        let options = ["--store", &world.site.url(&folder), "--key-file", key.to_str().unwrap()];
+        assert_restores(&world.site, &(point.clone(), world.points[&point].0.clone()), &options);
+    }
+    world.removals
+}
+
+#[test]
+fn whatever_happens_to_the_stores_one_whole_copy_stays_or_the_user_is_told() {
+    assert!((1..=6).map(play).sum::<usize>() > 0, "no store ever left");
+}
+
+#[test]
+#[ignore = "takes minutes: make test-long"]
+fn long_one_whole_copy_stays_with_new_seeds() {
+    let named = std::env::var("TRESOR_SEED").ok().map(|seed| seed.parse().unwrap());
+    let first = named.unwrap_or_else(|| jiff::Timestamp::now().as_second().unsigned_abs());
+    assert!((first..first + 60).map(play).sum::<usize>() > 0, "no store ever left");
+}

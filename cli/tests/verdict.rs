@@ -1,0 +1,77 @@
+//! What any job finds out about a store reaches `status`, the lists and the reports.
+
+use crate::common::{Site, files};
+use crate::stores::{assert_restores, back_up};
+
+const CHECK: [&str; 2] = ["status", "--check"];
+
+#[test]
+fn an_item_whose_only_point_is_corrupt_is_called_safe_nowhere() {
+    let site = Site::new();
+    back_up(&site, 1);
+    site.json(&[
+        "policy",
+        "create",
+        "nightly",
+        "--schedule",
+        "daily 02:00",
+        "--retention",
+        "daily 7",
+        "--yes",
+    ]);
+    site.json(&["item", "protect", "web", "--policy", "nightly"]);
+    site.says(&CHECK, 0, &["your item is safe"]);
+    let pack = files(&site.path("home/stores/main/packs")).remove(0);
+    let mut bytes = std::fs::read(&pack).unwrap();
+    bytes[200_000] ^= 1;
+    std::fs::remove_file(&pack).unwrap();
+    std::fs::write(&pack, bytes).unwrap();
+    site.says(&["vault", "verify", "main", "--level", "all"], 3, &[]);
+
+    site.says(&CHECK, 3, &["1 recovery point is damaged; your item is not safe"]);
+    assert_eq!(site.json(&["status"])["verdict"]["state"], "damaged");
+    assert_eq!(site.json(&["item", "list"])["items"][0]["state"], "damaged");
+    site.says(&["report", "protection"], 0, &["0 of 1 protected items"]);
+
+    let again = back_up(&site, 1);
+    assert_restores(&site, &again, &[]);
+    assert_eq!(site.json(&["item", "list"])["items"][0]["state"], "ok");
+}
+
+#[test]
+fn a_loss_that_a_backup_meets_marks_the_points_without_any_verify_by_hand() {
+    let site = Site::new();
+    let (first, _) = back_up(&site, 1);
+    let pack = files(&site.path("home/stores/main/packs")).remove(0);
+    back_up(&site, 2);
+    std::fs::remove_file(pack).unwrap();
+    back_up(&site, 3);
+    site.says(&CHECK, 3, &["1 recovery point is damaged"]);
+    let listed = site.run(&["point", "list"]).stdout;
+    let harmed: Vec<&str> = listed.lines().filter(|line| line.contains("HARMED")).collect();
+    assert!(matches!(harmed[..], [line] if line.contains(&first[..12])), "{listed}");
+}
+
+#[test]
+fn no_backup_relies_on_a_pack_that_a_restore_has_missed() {
+    let site = Site::new();
+    let (first, _) = back_up(&site, 1);
+    let pack = files(&site.path("home/stores/main/packs")).remove(0);
+    back_up(&site, 2);
+    back_up(&site, 3);
+    std::fs::remove_file(pack).unwrap();
+    site.says(&["restore", &first, "--to", "first.img"], 3, &[]);
+    assert_ne!(site.run(&CHECK).code, 0);
+    assert_restores(&site, &back_up(&site, 1), &[]);
+}
+
+#[test]
+fn status_names_a_cycle_that_has_failed() {
+    let site = Site::new();
+    back_up(&site, 1);
+    // No list can be put below a file.
+    site.file("home/stores/main/lists", "x");
+    let sweep = site.run(&["vault", "sweep", "main", "--now", "--yes"]);
+    assert_ne!(sweep.code, 0, "{sweep}");
+    site.says(&["status"], 0, &["failed", "lists"]);
+}

@@ -1,0 +1,116 @@
+//! Takes what workers find out about stores. Only news becomes an entry of the log.
+
+use tresor_proto::v1::{self, report_store_request::Finding};
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
+
+use super::super::refused::{Answer, Refused};
+use super::{AgentService, words};
+use crate::state::State;
+use crate::state::command::{Command, Failure, Fault, Lifecycle, StoreFinding, StoreTask, Work};
+use crate::state::entry::Actor;
+use crate::state::stores::{FIRST_STORE, Store};
+use crate::view::resolve;
+
+impl AgentService {
+    pub(super) async fn report_store(
+        &self,
+        worker: WorkerId,
+        request: v1::ReportStoreRequest,
+    ) -> Answer<v1::ReportStoreResponse> {
+        let vault = VaultId::from_slice(&request.vault).map_err(|_| Refused::invalid("vault", "must have 16 bytes"))?;
+        let finding = request
+            .finding
+            .ok_or_else(|| Refused::invalid("finding", "is not known"))?;
+        let command = self.services.look(|state| {
+            let store = resolve::store(state, vault, &request.url)?;
+            let finding = news(state, vault, store, finding)?;
+            Ok(finding.map(|finding| Command::NoteStore { vault, store, finding }))
+        });
+        if let Some(command) = command.await? {
+            self.services
+                .handle
+                .change(Actor::Worker(worker), None, command)
+                .await?;
+        }
+        Ok(v1::ReportStoreResponse {})
+    }
+
+    /// Notes a failure that casts doubt on what a store holds. It counts until a verify has looked into it.
+    pub(super) async fn suspect_store(&self, job: JobId, failure: &Failure) {
+        let handle = &self.services.handle;
+        let Some(command) = handle.read(|state| suspicion(state, job, failure)) else {
+            return;
+        };
+        if let Err(error) = handle.change(Actor::Cluster, None, command).await {
+            tracing::info!(%error, %job, "could not note what a failure says of a store");
+        }
+    }
+}
+
+/// What the log does not know of a finding yet.
+fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<Option<StoreFinding>> {
+    let known = state.condition(vault, store);
+    Ok(match finding {
+        Finding::Access(access) => {
+            let claim = state.vaults().get(&vault).and_then(|row| row.state.claim());
+            // A store that is still to be compared gets our claim from its copy job.
+            let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
+            let had_claim = row.is_none_or(Store::counts);
+            let fault = Fault::ALL.into_iter().find(|fault| fault.word() == access.state);
+            let fault = fault.filter(|fault| *fault != Fault::Lost || had_claim);
+            let before = known.and_then(|known| known.fault.as_ref()).map(|(fault, ..)| *fault);
+            let stays_fenced = before == Some(Fault::TakenOver) && access.state != "ours";
+            let is_news =
+                claim.is_some_and(|claim| claim.cluster == access.cluster) && fault != before && !stays_fenced;
+            is_news.then(|| StoreFinding::Access(fault.map(|fault| (fault, words::cut(&access.why)))))
+        }
+        Finding::Lifecycle(seen) => {
+            let before = known.map(|known| &known.lifecycle);
+            let kept = before.filter(|_| !seen.is_complete).cloned().unwrap_or_default();
+            let lifecycle = Lifecycle {
+                has_versions: seen.has_versions || kept.has_versions,
+                // Each object has another date.
+                expiry: if kept.expiry.is_empty() {
+                    words::cut(&seen.expiry)
+                } else {
+                    kept.expiry
+                },
+            };
+            // The first answer is noted in any case. That raises the form of the log while all coordinators are there, which a later outage may need.
+            (before != Some(&lifecycle)).then_some(StoreFinding::Lifecycle(lifecycle))
+        }
+        Finding::Suspicion(why) => {
+            let is_news = known.is_none_or(|known| known.suspicion.is_none());
+            is_news.then(|| StoreFinding::Suspicion(words::cut(&why), None))
+        }
+        Finding::Unreadable(packs) => Some(StoreFinding::Unreadable(words::damage(&packs)?)),
+        Finding::Evicting(packs) => Some(StoreFinding::Evicting(words::damage(&packs)?)),
+        Finding::Evicted(bytes) => Some(StoreFinding::Evicted(bytes)),
+    })
+}
+
+fn suspicion(state: &State, id: JobId, failure: &Failure) -> Option<Command> {
+    let job = state.jobs().get(&id)?;
+    let vault = job.spec.vault;
+    let main = state.stores().get(&vault).map_or(FIRST_STORE, |row| row.main);
+    let is_loss = matches!(failure.kind, Kind::Corrupt | Kind::Missing);
+    // If a verify cannot read a store, nobody knows what is there.
+    let is_unread = is_loss || matches!(failure.kind, Kind::Retry | Kind::Denied | Kind::Invalid);
+    let (store, point) = match &job.spec.work {
+        Work::Store {
+            store,
+            task: StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check,
+        } if is_unread => (*store, None),
+        Work::Verify { point: None, .. } if is_unread => (main, None),
+        Work::Sweep { .. } if is_loss => (main, None),
+        work if failure.kind == Kind::Corrupt => (main, Some(work.point()?)),
+        _ => return None,
+    };
+    let is_known = point.is_some_and(|point| state.points().get(&point).is_none_or(|row| row.harmed));
+    let is_noted = state
+        .condition(vault, store)
+        .is_some_and(|known| known.suspicion.is_some());
+    let finding = StoreFinding::Suspicion(format!("job {id} failed: {}", failure.message), point);
+    (!is_known && !is_noted).then_some(Command::NoteStore { vault, store, finding })
+}

@@ -1,0 +1,55 @@
+//! Removes foreign objects from a page of a listing before object_store parses it.
+//!
+//! object_store fails the whole page if one key is no valid path, such as `points//x`. Anybody who can write to the bucket can make such a key.
+
+use object_store::path::Path;
+
+/// The element of one object, and that of its name: of S3 and Google, and of Azure.
+const ELEMENTS: [[&str; 4]; 2] = [
+    ["<Contents>", "</Contents>", "<Key>", "</Key>"],
+    ["<Blob>", "</Blob>", "<Name>", "</Name>"],
+];
+
+/// The page without objects whose names are no valid paths.
+pub(super) fn without_invalid_names(page: &str) -> String {
+    let [open, close, name_open, name_close] = ELEMENTS[usize::from(page.contains(ELEMENTS[1][0]))];
+    let mut kept = String::with_capacity(page.len());
+    let mut rest = page;
+    while let Some((before, from)) = rest.split_once(open)
+        && let Some((object, after)) = from.split_once(close)
+    {
+        let name = object
+            .split_once(name_open)
+            .and_then(|(_, name)| name.split_once(name_close));
+        // Control characters arrive as character references. No name of a vault has an entity.
+        let is_valid = name.is_some_and(|(name, _)| !name.contains('&') && Path::parse(name).is_ok());
+        kept.push_str(before);
+        if is_valid {
+            kept.extend([open, object, close]);
+        }
+        rest = after;
+    }
+    kept + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_keeps_all_but_names_that_are_no_paths() {
+        let page = |keys: &[&str]| {
+            let objects = keys
+                .iter()
+                .map(|key| ["<Contents><Key>", key, "</Key></Contents>"].concat());
+            format!("<R>{}<Next>t</Next></R>", objects.collect::<String>())
+        };
+        let listed = page(&["v/points//x", "v/points/a.pb", "v/points/../x", "v/Icon&#xD;", "v/b"]);
+        assert_eq!(without_invalid_names(&listed), page(&["v/points/a.pb", "v/b"]));
+        let blobs = "<Blobs><Blob><Name>a//b</Name></Blob><Blob><Name>a/b</Name></Blob></Blobs>";
+        assert_eq!(
+            without_invalid_names(blobs),
+            "<Blobs><Blob><Name>a/b</Name></Blob></Blobs>"
+        );
+    }
+}

@@ -1,0 +1,75 @@
+//! Finds out what a bucket's lifecycle rules do to a vault. Needs no keys, and writes nothing.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt as _, TryStreamExt as _, future, stream};
+
+use crate::backend::{Backend, BackendError, Lifecycle, OpenStore};
+use crate::error::{Doing as _, Result};
+use crate::ids::PackId;
+use crate::vault::names;
+
+/// Packs that are probed at the same time, with a read of one byte each.
+const PROBES: usize = 16;
+
+/// Asks a store whether it keeps versions, and whether a rule deletes objects.
+///
+/// The headers of an object tell both. A rule may name a prefix, so this asks for one object of each kind. Catalogues are the newest objects, so they show
+/// versioning that began later. Open `store` for this alone, because others would take its answer.
+///
+/// # Errors
+/// Those of the store.
+pub async fn lifecycle(store: &OpenStore) -> Result<Lifecycle> {
+    let backend = store.backend.as_ref();
+    let mut samples = vec![names::HEADER.to_owned()];
+    for folder in [names::KEYS, names::POINTS, names::PACKS, names::CATALOGUE] {
+        let listed = backend.list(folder).map_ok(|object| object.name);
+        let known = listed.try_filter(|name| future::ready(names::is_known(name)));
+        let some = known.take(if folder == names::CATALOGUE { usize::MAX } else { 1 });
+        let some: Vec<String> = some.try_collect().await.doing(|| format!("list {folder}"))?;
+        samples.extend(some.into_iter().max());
+    }
+    for name in samples {
+        match backend.length(&name).await {
+            Ok(_) | Err(BackendError::NotFound(..)) => {}
+            Err(error) => return Err(error).doing(|| format!("look for {name}")),
+        }
+    }
+    Ok(store.counters.take_lifecycle())
+}
+
+/// The packs that are in an archive class.
+///
+/// Rules archive by age, and spare small objects. So unless `is_suspected`, all packs are probed only if the oldest one or the oldest large one is archived.
+///
+/// # Errors
+/// Those of the store's listing.
+pub async fn archived(backend: &dyn Backend, is_suspected: bool) -> Result<BTreeSet<PackId>> {
+    /// S3 archives no smaller objects by default, bytes.
+    const LARGE: u64 = 128 << 10;
+    let listed = backend.list(names::PACKS);
+    let packs = listed.try_filter_map(|object| future::ok(names::parse_pack(&object.name).zip(Some(object.length))));
+    let mut packs: Vec<(PackId, u64)> = packs.try_collect().await.doing(|| format!("list {}", names::PACKS))?;
+    packs.sort_unstable();
+    // Sessions count up within each cluster that has held the vault.
+    let clusters = packs.chunk_by(|a, b| a.0.writer.cluster == b.0.writer.cluster);
+    let oldest = clusters.flat_map(|packs| [packs.first(), packs.iter().find(|(_, length)| *length >= LARGE)]);
+    let oldest = oldest.flatten().map(|(pack, _)| *pack).collect();
+    if !is_suspected && probe(backend, oldest).await.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    Ok(probe(backend, packs.into_iter().map(|(pack, _)| pack).collect()).await)
+}
+
+/// Other errors are left to the verify, which tells them from damage.
+async fn probe(backend: &dyn Backend, packs: BTreeSet<PackId>) -> BTreeSet<PackId> {
+    let probes = stream::iter(packs).map(|pack| async move {
+        let read = backend.read_range(&names::pack(pack), 0..1).await;
+        read.is_err_and(|error| error.is_archived()).then_some(pack)
+    });
+    probes
+        .buffer_unordered(PROBES)
+        .filter_map(future::ready)
+        .collect()
+        .await
+}

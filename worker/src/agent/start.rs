@@ -1,0 +1,91 @@
+//! Sets up what a worker's jobs share, runs the agent, and closes it all in order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::config::{AgentConfig, PERMITS_MAX};
+use super::error::AgentError;
+use super::port::Coordinator;
+use super::runner::Agent;
+use super::vaults::Vaults;
+use crate::apart::processes::Processes;
+use crate::files;
+use crate::helpers::Desk;
+use crate::home::Stores;
+use crate::home::lock::{Holder, Lock};
+use crate::limits::Limits;
+use crate::metrics::Sources;
+use crate::slots::{Slots, Works};
+
+/// Works for a cluster until `shutdown`. Then it starts no new job. It ends the running ones after
+/// [`AgentConfig::finish_time`] and reports them, so that other workers get them at once.
+///
+/// # Errors
+/// [`AgentError`], only before it begins: nothing that a coordinator does or does not do ends it.
+pub async fn run(
+    config: AgentConfig,
+    coordinator: impl Coordinator,
+    stores: Arc<dyn Stores>,
+    shutdown: CancellationToken,
+) -> Result<(), AgentError> {
+    if !(1..=PERMITS_MAX).contains(&config.permits) {
+        return Err(AgentError::Permits {
+            permits: config.permits,
+            max: PERMITS_MAX,
+        });
+    }
+    let unusable = |source| AgentError::Folder {
+        path: config.folder.clone(),
+        source,
+    };
+    files::make_folder(&config.folder).map_err(unusable)?;
+    let lock = Lock::take(
+        &config.folder.join("lock"),
+        &Holder::this("worker start"),
+        Duration::ZERO,
+    );
+    let _lock = lock.map_err(unusable)?;
+    let limits = Arc::new(Limits::new(Instant::now()));
+    let processes = Arc::new(Processes::open(&config.folder).map_err(unusable)?);
+    let metrics = Arc::clone(&config.metrics);
+    let stores = (stores, config.reach());
+    let vaults = Vaults::new(&config.folder, stores, Arc::clone(&limits), Arc::clone(&metrics));
+    let vaults = Arc::new(vaults.map_err(unusable)?);
+    let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
+    let desk = Desk::new(if config.jobs { config.permits } else { 0 });
+    let (mut beside, stop) = (JoinSet::new(), CancellationToken::new());
+    let slots = match &config.slots {
+        None => None,
+        Some(slots) => {
+            let works = Works {
+                coordinator: Arc::clone(&coordinator),
+                vaults: Arc::clone(&vaults),
+                desk: desk.clone(),
+                effort: config.effort,
+            };
+            let started = Slots::start(slots, &config.folder, works, &mut beside, &stop).await;
+            Some(Arc::new(started.map_err(AgentError::Slots)?))
+        }
+    };
+    let attached = metrics.attached(Sources {
+        vaults: Arc::clone(&vaults),
+        slots: slots.clone(),
+        identity: config.slots.as_ref().map(|slots| slots.identity.clone()),
+        permits: config.permits,
+        region: config.region.clone(),
+        version: config.version.clone(),
+    });
+    beside.spawn(Arc::clone(&metrics).look_at_disks(config.folder.clone(), stop.clone()));
+    let agent = Agent::new(config, coordinator, vaults, limits, slots, desk, processes);
+    Box::pin(agent.run(shutdown)).await;
+    // The look at disks may stop now, because its answer would come too late.
+    drop(attached);
+    // Serve other workers until the last job has ended. Then close the databases, and release the lock last.
+    stop.cancel();
+    while beside.join_next().await.is_some() {}
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! Reports what this worker finds out about stores, so that it reaches the cluster's verdict and does not stay in a log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tresor_proto::damage::Damage;
+use tresor_proto::v1::{self, report_store_request::Finding};
+use tresor_storage::backend::{Lifecycle, Reason};
+use tresor_storage::ids::ClusterId;
+use tresor_storage::survey;
+use tresor_storage::vault::claim::{ListedClaim, check_standing};
+use tresor_storage::vault::{Vault, VaultError};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::VaultId;
+
+use super::calls::{Patience, repeat};
+use super::error::JobError;
+use super::port::{CallError, Coordinator};
+use super::vaults::{Meter, Vaults};
+use super::work::vault_error;
+use crate::control::ControlError;
+use crate::damage::of_packs;
+
+/// A store that has not listed its claims after this time is away. Requests are repeated meanwhile.
+const CLAIMS_MAX: Duration = Duration::from_secs(20);
+
+/// Reports for one attempt.
+#[derive(Clone)]
+pub(crate) struct StoreReports {
+    pub(super) coordinator: Arc<dyn Coordinator>,
+    pub(super) vaults: Arc<Vaults>,
+    pub(super) vault: VaultId,
+    /// Of the main store.
+    pub(super) url: String,
+    pub(super) give_up: CancellationToken,
+}
+
+impl StoreReports {
+    /// Returns when the log has the finding.
+    pub(super) async fn send(&self, url: &str, finding: Finding) -> Result<(), CallError> {
+        let report = request(self.vault, url, finding);
+        let call = || self.coordinator.report_store(&report);
+        repeat("report on a store", Patience::WORKING, &self.give_up, call)
+            .await
+            .result
+    }
+
+    /// One try, which fails no job. Coordinators of an older version refuse it, and the daily check finds the same again.
+    pub(super) async fn offer(&self, url: &str, finding: Finding) {
+        if let Err(error) = self.coordinator.report_store(&request(self.vault, url, finding)).await {
+            tracing::info!(%error, url, "could not report on a store");
+        }
+    }
+
+    /// Asks a store what its lifecycle rules do, and reports the whole answer.
+    pub(super) async fn survey(&self, url: &str) {
+        let asked = async {
+            match url.starts_with("file:") {
+                true => Ok::<_, JobError>(Lifecycle::default()),
+                false => Ok(survey::lifecycle(&self.vaults.opened_apart(url).await?).await?),
+            }
+        };
+        match asked.await {
+            Ok(seen) => self.offer(url, lifecycle(seen, true)).await,
+            Err(error) => tracing::info!(error = chain(&error), url, "cannot ask a store for its lifecycle rules"),
+        }
+    }
+
+    /// Reports what the responses of the stores have shown in passing, and the losses that the attempt has worked around.
+    pub(super) async fn flush(&self, vault: Option<&Vault>) {
+        for (url, seen) in self.vaults.take_lifecycles(self.vault) {
+            self.offer(&url, lifecycle(seen, false)).await;
+        }
+        if let Some(loss) = vault.and_then(Vault::take_loss) {
+            self.offer(&self.url, Finding::Suspicion(loss)).await;
+        }
+    }
+
+    /// ◆ Refuses a backup that met an archived pack in the vault's only store. It may rely on other such packs, which it never read.
+    ///
+    /// The log learns of all of them. So the next attempt stores their data again.
+    pub(super) async fn refuse_archived(
+        &self,
+        vault: &Vault,
+        meter: &Meter,
+        known: &Damage,
+    ) -> Result<(), ControlError> {
+        if !meter.has_met_archived() {
+            return Ok(());
+        }
+        let suspicion = String::from("a backup met archived packs");
+        self.offer(&self.url, Finding::Suspicion(suspicion)).await;
+        if vault.copies().is_some_and(|copies| copies.members().len() > 1) {
+            return Ok(());
+        }
+        let packs = survey::archived(vault.backend.as_ref(), true).await?;
+        let (count, archived) = (packs.len(), of_packs(packs));
+        if known.covers(&archived) {
+            return Ok(());
+        }
+        self.offer(&self.url, Finding::Unreadable(archived.to_bytes().into()))
+            .await;
+        Err(ControlError::Refused {
+            kind: Kind::Retry,
+            why: format!(
+                "{count} packs of the vault are archived, and the backup may rely on them; the next backup stores their data again"
+            ),
+            hint: Reason::Archived.hint().to_owned(),
+        })
+    }
+}
+
+fn request(vault: VaultId, url: &str, finding: Finding) -> v1::ReportStoreRequest {
+    v1::ReportStoreRequest {
+        vault: vault.0.to_vec().into(),
+        url: url.to_owned(),
+        finding: Some(finding),
+    }
+}
+
+fn lifecycle(seen: Lifecycle, is_complete: bool) -> Finding {
+    Finding::Lifecycle(v1::StoreLifecycle {
+        has_versions: seen.has_versions,
+        expiry: seen.expiry.unwrap_or_default(),
+        is_complete,
+    })
+}
+
+/// Reads the claims of a store for the leader, and reports the result if it is news.
+pub(super) async fn check_claim(coordinator: Arc<dyn Coordinator>, vaults: Arc<Vaults>, check: v1::ClaimCheck) {
+    let Ok(vault) = VaultId::from_slice(&check.vault) else {
+        return;
+    };
+    let ours = ListedClaim {
+        number: check.number,
+        cluster: ClusterId(check.cluster),
+    };
+    let reading = async {
+        let store = vaults.opened_for_claims(vault, &check.url).await?;
+        Ok::<_, JobError>(check_standing(store.backend.as_ref(), vault, ours).await?)
+    };
+    let read = timeout(CLAIMS_MAX, reading).await;
+    let (state, why) = match read.unwrap_or_else(|_| Err(JobError::Slow(check.url.clone()))) {
+        Ok(()) => ("ours", String::new()),
+        Err(error) => match vault_error(&error) {
+            Some(VaultError::TakenOver(..)) => ("taken over", chain(&error)),
+            Some(VaultError::ClaimGone(..)) => ("lost", chain(&error)),
+            _ => ("away", chain(&error)),
+        },
+    };
+    if state == check.known {
+        return;
+    }
+    let access = v1::StoreAccess {
+        state: state.to_owned(),
+        why,
+        cluster: check.cluster,
+    };
+    if let Err(error) = coordinator
+        .report_store(&request(vault, &check.url, Finding::Access(access)))
+        .await
+    {
+        tracing::warn!(%error, url = check.url, state, "could not report the claims of a store");
+    }
+}

@@ -1,0 +1,239 @@
+//! Saves branch points: those that a former holder of the vault made in a returning store, and that this cluster never saw.
+//!
+//! ◆ That holder acknowledged them. Our cycles ran without them, so our lists have let their packs go, and the store is about to delete by these lists. Copying the packs
+//! back would not help, because no name that a list has let go is ever relied on again. So each point is read from that store alone, and backed up anew.
+//!
+//! The new point is held, since its date may make retention drop it. Its id follows from the old one, so a repeated attempt finds it. The old manifest goes last.
+//!
+//! The log forgets points some time after they were given up. So old points that we removed while the store was out return in the same way.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::BytesMut;
+use tresor_storage::index::MemoryIndex;
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::{Vault, VaultReader, names};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::{PointId, SessionId};
+
+use super::{Copier, CopyError, names_in};
+use crate::backup::{self, BackupDisk, BackupRequest, Changes, Effort, Engine, attachments};
+use crate::control::catalogue::read_newest;
+use crate::control::{Commit, Control, ControlError, OpenSession, Session, manifests};
+use crate::error::WorkerError;
+use crate::extent::Extent;
+use crate::point_disk::{Piece, PointDisk};
+use crate::source::{DiskFormat, DiskSource, SourceDescription, SourceError, SourceKind, Steadiness};
+use crate::sweep::deleting::delete_all;
+use crate::sweep::{Found, read_found};
+
+impl Copier<'_> {
+    /// Returns whether the log has new points. `is_known` says whether it has a point, or has given it up.
+    pub(super) async fn save_branch_points(
+        &self,
+        is_known: &(dyn Fn(PointId) -> bool + Sync),
+    ) -> Result<bool, WorkerError> {
+        // Without a list nothing was let go, and the compare hands the points over as they are.
+        let Some(list) = self.list.as_ref().map(|counted| &counted.list) else {
+            return Ok(false);
+        };
+        let main = Vault::in_main(&self.engine.vault);
+        // Its own index relies on no pack of the vault, and still stores once what these points share.
+        let engine = Engine {
+            reader: Arc::new(VaultReader::new(Arc::clone(&main), None)),
+            vault: main,
+            index: Arc::new(MemoryIndex::new()),
+            control: Arc::new(Uncommitted(self.engine.session)),
+            shares: None,
+            helpers: Vec::new(),
+            damage: Arc::default(),
+        };
+        let mut has_saved = false;
+        for name in names_in(self.target(), names::POINTS).await? {
+            if names::parse_point(&name).is_none_or(|(_, point)| is_known(point)) {
+                continue;
+            }
+            let branch = match manifests::read(&self.there, &name).await {
+                Ok((manifest, _)) => manifest,
+                Err(error) if error.is_lost() => continue,
+                Err(error) => return Err(error.into()),
+            };
+            if branch.writer.cluster == self.engine.claim.cluster || list.counts(branch.point, branch.writer) {
+                continue;
+            }
+            if !is_known(saved_id(branch.point)) {
+                if !self.is_whole_here(&branch).await? {
+                    continue;
+                }
+                Box::pin(self.save(&engine, &branch)).await?;
+                has_saved = true;
+            }
+            delete_all(self, &[name]).await?;
+        }
+        Ok(has_saved)
+    }
+
+    async fn is_whole_here(&self, branch: &Manifest) -> Result<bool, WorkerError> {
+        let checking = async {
+            for pack in self.needed(&self.there).by(branch).await? {
+                self.target().length(&names::pack(pack)).await?;
+            }
+            Ok::<_, tresor_storage::Error>(())
+        };
+        match checking.await {
+            Ok(()) => Ok(true),
+            Err(error) if error.is_lost() => {
+                tracing::error!(point = %branch.point, error = chain(&error), "cannot save a damaged point of a former holder");
+                Ok(false)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn save(&self, engine: &Engine, branch: &Manifest) -> Result<(), WorkerError> {
+        let (main, point) = (&engine.vault, saved_id(branch.point));
+        let name = names::point(branch.item, point);
+        // An attempt may have ended between its put and the log's entry.
+        main.backend.delete(&name).await.map_err(tresor_storage::Error::from)?;
+        backup::run(engine, self.request(branch).await?, self.steering.clone()).await?;
+        // ◆ Cycles do not wait for the session of a copy job. A pack goes by the second list that finds it unneeded, and a catalogue names the first one before that.
+        // The new point makes any running cycle void. So its packs are safe if no newer list is named now.
+        if self.has_newer_list().await? {
+            return Err(CopyError::Overtaken(branch.point).into());
+        }
+        let catalogue = read_newest(main).await?.catalogue;
+        if let Found::Point(mut saved, _) = read_found(main, &catalogue, name).await? {
+            saved.held = Some(format!("saved from a returning store; was point {}", branch.point));
+            self.engine.port.adopt(&[*saved]).await?;
+        }
+        // ◆ The old manifest goes next.
+        if !self.engine.port.counts(point).await? {
+            return Err(CopyError::Overtaken(branch.point).into());
+        }
+        tracing::warn!(was = %branch.point, %point, item = branch.item_name, "saved and held a point that only the returning store had");
+        Ok(())
+    }
+
+    async fn request(&self, branch: &Manifest) -> Result<BackupRequest, WorkerError> {
+        let reader = Arc::new(VaultReader::new(Arc::clone(&self.there), None));
+        reader.moves().list().await;
+        let disks = branch.disks.iter().map(|disk| BackupDisk {
+            name: disk.name.clone(),
+            source: Arc::new(PointSource {
+                disk: PointDisk::new(Arc::clone(&reader), disk.root),
+                is_live: branch.live,
+                description: SourceDescription {
+                    kind: SourceKind::File,
+                    format: disk.source_format.parse().unwrap_or(DiskFormat::Raw),
+                    path: branch.object_name().into(),
+                    looks_like: None,
+                },
+            }),
+            changes: Changes::Unknown,
+            follows: None,
+        });
+        let mut files = Vec::new();
+        for name in BTreeSet::from_iter(branch.attachments.iter().map(|part| &part.name)) {
+            let bytes = attachments::read(&reader, branch, name).await?;
+            files.extend(bytes.map(|bytes| (name.clone(), bytes.into())));
+        }
+        Ok(BackupRequest {
+            item: branch.item,
+            item_name: branch.item_name.clone(),
+            point: saved_id(branch.point),
+            disks: disks.collect(),
+            files,
+            parent: None,
+            time: branch.time.clone(),
+            keep_until: branch.keep_until.clone(),
+            consistency: branch.consistency,
+            consistency_reason: branch.consistency_reason.clone(),
+            allow_live: true,
+            effort: Effort::default(),
+            when_read: None,
+        })
+    }
+}
+
+fn saved_id(branch: PointId) -> PointId {
+    let hash = blake3::derive_key("tresor 2026 id of a saved branch point", &branch.0);
+    PointId(*hash.first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// Lets a backup put packs and manifest under the session of the copy job. The job hands the point to the log afterwards.
+struct Uncommitted(Session);
+
+#[async_trait]
+impl Control for Uncommitted {
+    async fn open_session(&self, _: OpenSession) -> Result<Session, ControlError> {
+        Ok(self.0)
+    }
+
+    async fn commit(&self, _: Commit) -> Result<(), ControlError> {
+        Ok(())
+    }
+
+    async fn pins(&self) -> Vec<PointId> {
+        Vec::new()
+    }
+
+    async fn close_session(&self, _: SessionId) {}
+}
+
+/// A disk of a point, as the source of a backup.
+struct PointSource {
+    disk: PointDisk,
+    /// The disk changed while the point was made.
+    is_live: bool,
+    description: SourceDescription,
+}
+
+impl PointSource {
+    fn failed(&self, error: tresor_storage::Error) -> SourceError {
+        SourceError::Io {
+            operation: "read",
+            path: self.description.path.clone(),
+            source: std::io::Error::other(error),
+        }
+    }
+}
+
+#[async_trait]
+impl DiskSource for PointSource {
+    fn size(&self) -> u64 {
+        self.disk.size()
+    }
+
+    fn description(&self) -> &SourceDescription {
+        &self.description
+    }
+
+    async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
+        // Holes read as zeros without any request, and a backup stores no zeros.
+        let length = within.length.min(self.size().saturating_sub(within.offset));
+        Ok(Vec::from_iter((length > 0).then_some(Extent { length, ..within })))
+    }
+
+    async fn read(&self, offset: u64, mut buffer: BytesMut) -> Result<BytesMut, SourceError> {
+        let pieces = self.disk.read(offset, buffer.len() as u64).await;
+        buffer.clear();
+        for piece in pieces.map_err(|error| self.failed(error))? {
+            match piece {
+                Piece::Data(bytes) => buffer.extend_from_slice(&bytes),
+                Piece::Hole(length) => buffer.resize(buffer.len() + length as usize, 0),
+            }
+        }
+        Ok(buffer)
+    }
+
+    async fn finish(&self) -> Result<Steadiness, SourceError> {
+        Ok(match self.is_live {
+            true => Steadiness::Changed {
+                why: String::from("the saved point was live"),
+            },
+            false => Steadiness::Steady,
+        })
+    }
+}
