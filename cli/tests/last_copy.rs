@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::common::node::points;
+use crate::common::node::{Node, points};
 use crate::common::{Site, files, noise};
 use crate::stores::{assert_restores, back_up};
 
@@ -72,6 +72,24 @@ fn a_store_goes_only_when_the_other_one_has_its_lost_pack_again() {
 }
 
 #[test]
+fn a_running_worker_checks_the_folder_that_is_at_the_url_now() {
+    let site = two_stores();
+    let node = Node::start(&site);
+    let point = back_up(&site, 1);
+    rename(&site, "b", "aside");
+    for file in files(&site.path("aside")) {
+        let name = file.strip_prefix(site.path("aside")).unwrap();
+        if !name.starts_with("packs") {
+            site.file(&format!("b/{}", name.display()), std::fs::read(&file).unwrap());
+        }
+    }
+    // A copy job may have filled the new folder already. Then the removal is right.
+    site.run(&["vault", "store", "remove", "main", "0", "--delete-data", "--yes"]);
+    node.stop();
+    assert_restores(&site, &point, &[]);
+}
+
+#[test]
 fn whoever_calls_a_store_lost_is_told_what_the_other_one_lacks() {
     let site = two_stores();
     let (point, _) = back_up(&site, 1);
@@ -89,6 +107,11 @@ fn a_store_in_memory_replaces_none() {
     let point = back_up(&site, 1);
     let replace = ["vault", "store", "replace", "main", "0", "memory://x", "--yes"];
     site.says(&replace, 2, &["must be a folder or a bucket"]);
+    site.says(
+        &["vault", "create", "other", "--store", "memory://x"],
+        2,
+        &["must be a folder or a bucket"],
+    );
     assert_restores(&site, &point, &[]);
 }
 

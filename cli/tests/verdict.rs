@@ -66,6 +66,20 @@ fn no_backup_relies_on_a_pack_that_a_restore_has_missed() {
 }
 
 #[test]
+fn a_backup_that_finds_its_only_store_empty_fails_its_item_and_endangers_the_store() {
+    let site = Site::new();
+    back_up(&site, 1);
+    std::fs::rename(site.path("home/stores/main"), site.path("unmounted")).unwrap();
+    std::fs::create_dir(site.path("home/stores/main")).unwrap();
+    site.says(&["backup", &site.text("web.img")], 4, &[]);
+    site.says(&CHECK, 1, &["your item is not safe; 1 store is in danger"]);
+    std::fs::remove_dir(site.path("home/stores/main")).unwrap();
+    std::fs::rename(site.path("unmounted"), site.path("home/stores/main")).unwrap();
+    back_up(&site, 2);
+    site.says(&CHECK, 0, &["your item is safe"]);
+}
+
+#[test]
 fn status_names_a_cycle_that_has_failed() {
     let site = Site::new();
     back_up(&site, 1);

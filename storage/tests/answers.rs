@@ -547,6 +547,11 @@ async fn a_range_with_status_200_is_taken_and_headers_show_versions_and_expiry()
     let store = Server::start(vec![Reply::Say(status, headers + more, body)])
         .await
         .store(1);
+    store.backend.create("a", &[Bytes::from_static(b"x")]).await.unwrap();
+    assert!(
+        !store.counters.take_lifecycle().has_versions,
+        "Garage answers puts in this way"
+    );
     assert_eq!(store.backend.read_range("a", 1..3).await.unwrap(), &b"bc"[..]);
     let lifecycle = store.counters.take_lifecycle();
     assert!(lifecycle.has_versions);

@@ -16,7 +16,7 @@ mod layout;
 
 /// States of items, as `tresor status` and the metrics have them: what is worst first, with the class of its bar.
 const STATES: [(&str, &str, Tone); 7] = [
-    ("damaged", "ink", Tone::Bad),
+    ("damaged", "worst", Tone::Bad),
     ("failing", "bad", Tone::Bad),
     ("never", "four", Tone::Bad),
     ("late", "warn", Tone::Warn),
@@ -213,7 +213,7 @@ impl Fold {
     pub fn vault(&mut self, vault: &v1::Vault) {
         let verdict = vault.verdict.as_ref().filter(|verdict| verdict.state != "safe");
         self.vaults_unsafe
-            .extend(verdict.map(|verdict| format!("in vault {}, {}", vault.name, verdict.summary)));
+            .extend(verdict.map(|verdict| format!("In vault {}, {}", vault.name, verdict.summary)));
     }
 
     /// A vault that could not be read.

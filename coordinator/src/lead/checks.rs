@@ -20,14 +20,15 @@ const DAY: i64 = 24 * HOUR;
 /// The time between two checks where each command is a node of its own, milliseconds. Nightly backups differ by minutes.
 const NEARLY_DAY: i64 = 20 * HOUR;
 /// The time between two reads of the claims of a vault's only store, milliseconds. Jobs read them too, so this only finds a lost store sooner.
-const ONLY_STORE_MS: u64 = 5 * 60 * 1000;
+const ONLY_STORE_MS: u64 = 60 * 1000;
 /// Another worker reads the claims of a store after so many heartbeats without its reader.
 const BEATS_MISSED: u64 = 3;
 
 /// When the leader asked last.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Checks {
-    verifies: BTreeMap<(VaultId, u16), Time>,
+    /// With the entry of the suspicion that gave cause.
+    verifies: BTreeMap<(VaultId, u16), (Time, Option<u64>)>,
     /// By whom, and when by the monotonic clock.
     claims: BTreeMap<(VaultId, u16), (WorkerId, u64)>,
 }
@@ -48,15 +49,17 @@ pub(crate) fn due_in(state: &State, presence: &mut Presence, vault: VaultId, now
     for (number, _) in state.stores_of(vault).into_iter().filter(|_| is_ready) {
         let suspicion = state
             .condition(vault, number)
-            .and_then(|known| known.suspicion.as_ref());
-        let is_recent = |asked: &Time| now.since(*asked) < HOUR && suspicion.is_none_or(|known| known.since <= *asked);
+            .and_then(|known| known.suspicions.first());
+        let cause = suspicion.map(|known| known.at);
+        let is_recent =
+            |(asked, of): &(Time, Option<u64>)| now.since(*asked) < HOUR && (cause.is_none() || cause == *of);
         if presence.checks.verifies.get(&(vault, number)).is_some_and(is_recent) {
             continue;
         }
         let Some(work) = verify(state, presence, (vault, number), now) else {
             continue;
         };
-        presence.checks.verifies.insert((vault, number), now);
+        presence.checks.verifies.insert((vault, number), (now, cause));
         let mut open = state.open_jobs().filter_map(|id| state.jobs().get(&id));
         if !open.any(|job| job.spec.vault == vault && job.spec.work == work) {
             due.push(Command::Enqueue(JobSpec {
@@ -77,7 +80,11 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
         Some(row) => {
             // Copy jobs compare the others.
             let store = row.stores.get(&number).filter(|store| store.is_present())?;
-            (store.looks.clone(), store.added)
+            // While no other store counts, the log notes a verify as one of the vault.
+            match row.others(number).next() {
+                Some(_) => (store.looks.clone(), store.added),
+                None => (state.looks(vault), store.added),
+            }
         }
         None => (
             state.looks(vault),
@@ -90,7 +97,7 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
     };
     let suspicion = state
         .condition(vault, number)
-        .and_then(|known| known.suspicion.as_ref());
+        .and_then(|known| known.suspicions.first());
     let point = suspicion
         .and_then(|known| known.point)
         .filter(|point| state.points().contains(point));

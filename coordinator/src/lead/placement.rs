@@ -279,6 +279,16 @@ pub(crate) fn unreached(state: &State, worker: &Worker, item: &ItemSpec) -> Opti
 
 /// Why this job is not for this worker, whatever others do; none: it may have it.
 fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> Option<Unfit> {
+    if matches!(
+        job.spec.work,
+        Work::Store {
+            task: StoreTask::Check,
+            ..
+        }
+    ) && presence.without_checks.contains(&id)
+    {
+        return Some(Unfit::Old);
+    }
     unreached_for(state, worker, job).or_else(|| match (job.spec.work.items().first(), job.spec.work.host()) {
         // Of several machines the first decides: they are on one host, or the job goes on where the others are.
         (Some(item), _) => unfit_for_item(state, presence, id, worker, *item),
@@ -297,6 +307,14 @@ fn unfit_now(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, 
         () if state.running_on(id).permits >= u64::from(worker.facts.permits) => Some(Unfit::Busy),
         () => None,
     }
+}
+
+/// Whether some worker could take a job, now or when it has a free permit.
+pub(crate) fn has_worker(state: &State, presence: &Presence, job: &Job, now_ms: u64) -> bool {
+    state.workers().iter().filter(|(_, row)| !row.removed).any(|(id, row)| {
+        unfit_for_work(state, presence, *id, row, job).is_none()
+            && unfit_now(state, presence, *id, row, now_ms).is_none_or(|unfit| unfit == Unfit::Busy)
+    })
 }
 
 /// The limit of jobs at a time that keeps a worker from this one: of its store, of the worker, of the host.

@@ -123,6 +123,8 @@ pub struct Presence {
     pub(crate) unfinished: Unfinished,
     /// What each worker knows, and in which life it said so.
     skills: BTreeMap<WorkerId, ([u8; 16], Skills)>,
+    /// Workers whose last heartbeat shows that they cannot check stores.
+    pub(crate) without_checks: BTreeSet<WorkerId>,
     /// Coordinators that do not know all that this program knows, or have not said so, and what they know.
     behind: BTreeMap<MemberId, Skills>,
     /// Points that processes read whose jobs the log does not know.

@@ -454,13 +454,11 @@ impl<T: Tables> Driver<T> {
                     commands.extend(rules::due(state, presence, at));
                 }
                 commands.extend(pass::catalogues_due(state, presence.lent(), at));
-                // This comes last. A coordinator of an earlier version does not know it, and its refusal ends the round.
                 commands.extend(certificates::used_certificates(state, presence, at));
                 commands
             }));
-            // The same is true for this one.
             commands.extend(self.believes_its_clock(now).then_some(Command::BelieveClock));
-            // And for this one, which came after that. A home has one host.
+            // A home has one host.
             if upkeep == Upkeep::All && !self.is_embedded {
                 commands.extend(self.look(now, |state, _, _, _, _| hosts::due(state).into_iter().collect()));
             }
@@ -472,6 +470,8 @@ impl<T: Tables> Driver<T> {
                     self.waiting.insert(ticket, For::Upkeep);
                     self.upkeep_waiting += 1;
                 }
+                // A coordinator of an earlier version does not know this one.
+                Err(NodeError::Refused(_)) => {}
                 Err(_) => break,
             }
         }

@@ -238,9 +238,11 @@ fn look_at_outages(
         ToldOf::Store(vault, _) => Some(vault),
         _ => None,
     };
-    for (of, note) in outages.0.iter().filter(|(of, _)| !state.told().contains(of)) {
-        // Other failures do not hurry it: a new leader has not heard of anybody yet.
-        if now.since(note.since) >= GROUP_MS {
+    let untold = outages.0.iter().filter(|(of, _)| !state.told().contains(of));
+    // Failures of jobs do not hurry it, because a new leader has not heard of anybody yet. Other outages do: a site loses its store before its workers count as silent.
+    let is_due = untold.clone().any(|(_, note)| now.since(note.since) >= GROUP_MS);
+    for (of, note) in untold {
+        if is_due && now.since(note.since) >= GROUP_MS / 4 {
             let found = Found::new(vault_of(*of), note.clone(), vec![(*of, Some(Told::new(now, 0, 0)))]);
             let counted = Some(OUTAGES);
             take(Cause::Failure, Found { counted, ..found });

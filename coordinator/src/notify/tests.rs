@@ -796,3 +796,27 @@ fn a_lost_worker_and_a_lost_store_are_told_once_and_so_is_their_return() {
         Some((Cause::Recovery, vec!["store", "worker"]))
     );
 }
+
+#[test]
+fn a_worker_that_falls_silent_soon_after_a_store_is_in_the_same_message() {
+    let mut story = story();
+    let (mut presence, mut outages) = (Presence::default(), Outages::default());
+    presence.hear(story.worker, LIFE, 0, 0);
+    let finding = StoreFinding::Access(Some((Fault::Away, String::new())));
+    story.does(Command::NoteStore {
+        vault: MAIN,
+        store: 0,
+        finding,
+    });
+    story.advance(GROUP_MS / 2);
+    outages.refresh(&story.state, &presence, &[], (story.now, HOUR.unsigned_abs()));
+    story.advance(GROUP_MS / 2);
+    let telling = due(
+        &story.state,
+        &Plans::default(),
+        &Digests::default(),
+        Some(&outages),
+        story.now,
+    );
+    assert_eq!(telling.unwrap().messages[0].1.notes.len(), 2);
+}

@@ -84,7 +84,17 @@ pub(crate) struct Condition {
     /// Since when, and why.
     pub fault: Option<(Fault, Time, String)>,
     pub lifecycle: Lifecycle,
-    pub suspicion: Option<Suspicion>,
+    /// The oldest first, each of another point.
+    pub suspicions: Vec<Suspicion>,
+}
+
+impl Condition {
+    /// Whether a suspicion of this point, or of none, would add nothing.
+    pub(crate) fn suspects(&self, point: Option<PointId>) -> bool {
+        // After so many corrupt points the verdict is "damaged" in any case.
+        const SUSPICIONS_MAX: usize = 32;
+        self.suspicions.len() >= SUSPICIONS_MAX || self.suspicions.iter().any(|known| known.point == point)
+    }
 }
 
 /// The row of a vault.
@@ -93,6 +103,8 @@ pub(crate) struct Conditions {
     stores: BTreeMap<u16, Condition>,
     /// The part of the vault's known damage that is none: evicted packs, which no list hides yet.
     evicted: Damage,
+    /// The entry that fenced packs last. 0: none has.
+    evicted_at: u64,
     /// What cycles have put when they moved data, bytes.
     bytes_moved: u64,
     /// While the vault has one store: every byte is read within this time, milliseconds. 0: nobody does that by itself.
@@ -167,15 +179,13 @@ impl State {
                     expiry: shortened(&lifecycle.expiry, TEXT_MAX),
                 };
             }
-            StoreFinding::Suspicion(why, point) => {
-                let why = shortened(why, TEXT_MAX);
-                known.suspicion.get_or_insert(Suspicion {
-                    at,
-                    since: now,
-                    why,
-                    point: *point,
-                });
-            }
+            StoreFinding::Suspicion(_, point) if known.suspects(*point) => {}
+            StoreFinding::Suspicion(why, point) => known.suspicions.push(Suspicion {
+                at,
+                since: now,
+                why: shortened(why, TEXT_MAX),
+                point: *point,
+            }),
             StoreFinding::Unreadable(packs) => self.lose(id, packs),
             StoreFinding::Evicting(packs) => {
                 // ◆ The same holds it up as a list.
@@ -187,7 +197,8 @@ impl State {
                 {
                     return Err(Refusal::held("no cycle frees space in this vault now"));
                 }
-                row.evicted = row.evicted.with(packs);
+                (row.evicted, row.evicted_at) = (row.evicted.with(packs), at);
+                self.note_rests(id);
                 self.lose(id, packs);
                 self.void_cycle(id);
             }
@@ -219,14 +230,41 @@ impl State {
         covers: impl Fn(Option<PointId>) -> bool,
     ) {
         let suspected = self.conditions.get(&id).into_iter().flat_map(|row| row.stores.values());
-        let suspected = suspected.filter_map(|known| known.suspicion.as_ref()?.point);
+        let suspected = suspected
+            .flat_map(|known| &known.suspicions)
+            .filter_map(|known| known.point);
         let left: Vec<PointId> = suspected.filter(|point| self.points.contains(point)).collect();
         self.change_conditions(id, store, |known| {
-            let is_settled = |suspicion: &mut Suspicion| {
+            let is_settled = |suspicion: &Suspicion| {
                 suspicion.at < session.0 && covers(suspicion.point.filter(|point| left.contains(point)))
             };
-            known.suspicion.take_if(is_settled);
+            known.suspicions.retain(|suspicion| !is_settled(suspicion));
         });
+    }
+
+    /// Packs that are fenced for an eviction, and may be gone.
+    pub(crate) fn evicted(&self, id: VaultId) -> Damage {
+        self.conditions
+            .get(&id)
+            .map(|row| row.evicted.clone())
+            .unwrap_or_default()
+    }
+
+    /// Whether a session began before an eviction, and may rely on evicted packs.
+    pub(crate) fn precedes_eviction(&self, id: VaultId, session: SessionId) -> bool {
+        self.conditions.get(&id).is_some_and(|row| session.0 < row.evicted_at)
+    }
+
+    /// An eviction deletes the recipes of forgotten points. Then no cycle finds their chunks in packs that stay, and the audit trail has to say so.
+    fn note_rests(&mut self, id: VaultId) {
+        const RESTS: &str = "the store was full, so chunks may stay in packs of other points: ";
+        let rows = self
+            .forgotten
+            .iter()
+            .filter(|(_, row)| row.vault == id && !row.what.starts_with(RESTS));
+        for entry in rows.map(|(entry, _)| *entry).collect::<Vec<_>>() {
+            self.forgotten.change(&entry, |row| row.what.insert_str(0, RESTS));
+        }
     }
 
     /// A list counts that was made after an eviction. It hides the evicted packs from all later backups.

@@ -59,7 +59,12 @@ impl State {
         let looks: Vec<Look> = match self.stores.get(&id).filter(|row| !row.is_alone()) {
             Some(row) => {
                 let staying = row.stores.values().filter(|store| store.stays());
-                staying.flat_map(|store| store.looks.clone()).collect()
+                // While only one store counts, its verifies are noted as those of the vault.
+                let of_vault = row
+                    .others(row.main)
+                    .next()
+                    .map_or_else(|| self.looks(id), |_| Vec::new());
+                staying.flat_map(|store| store.looks.clone()).chain(of_vault).collect()
             }
             None => self.looks(id),
         };
@@ -233,7 +238,13 @@ impl State {
     pub(super) fn note_damage(&mut self, vault: VaultId, found: &Damage, is_all: bool) -> bool {
         let before = self.known_damage(vault);
         let now: Damage = match is_all {
-            true => found.spans().iter().copied().collect(),
+            // ◆ The packs of an eviction are whole until its worker deletes them.
+            true => found
+                .spans()
+                .iter()
+                .chain(self.evicted(vault).spans())
+                .copied()
+                .collect(),
             false => before.with(found),
         };
         let is_new = !before.covers(&now);

@@ -99,7 +99,7 @@ pub(crate) fn message(state: &State, vault: VaultId, number: u16) -> Option<v1::
     let failing = store.failing.as_ref();
     let suspicion = state
         .condition(vault, number)
-        .and_then(|known| known.suspicion.as_ref());
+        .and_then(|known| known.suspicions.first());
     Some(v1::Store {
         number: number.into(),
         url: store.url.clone(),

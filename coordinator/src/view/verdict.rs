@@ -51,7 +51,7 @@ pub(crate) fn dangers(state: &State, id: VaultId) -> Vec<Danger<'_>> {
                 Fault::Away => ("does not answer", "Mend it, or replace the store"),
             };
             (Some(since), format!("{what}: {}", shown(why)), cure.to_owned())
-        } else if let Some(suspicion) = &known?.suspicion {
+        } else if let Some(suspicion) = known?.suspicions.first() {
             let what = format!("may have lost data: {}", shown(&suspicion.why));
             let cure = format!("A verify follows by itself, or run: tresor vault verify {name} --level all");
             (Some(suspicion.since), what, cure)

@@ -246,10 +246,11 @@ impl Listening {
     }
 
     /// Notes whether the bucket keeps versions of an object, or has a rule that deletes it.
-    fn note_lifecycle(&self, headers: &HeaderMap) {
+    fn note_lifecycle(&self, headers: &HeaderMap, is_read: bool) {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let version = text("x-amz-version-id").or_else(|| text("x-ms-version-id"));
-        let has_version = version.is_some_and(|id| !matches!(id, "" | "null"));
+        // Garage names a version for each put, although it keeps none.
+        let has_version = is_read && version.is_some_and(|id| !matches!(id, "" | "null"));
         let expiry = text("x-amz-expiration").and_then(|rule| rule.split_once("expiry-date=\"")?.1.split('"').next());
         if has_version || expiry.is_some() {
             let lifecycle = &mut self.known.counters.now().lifecycle;
@@ -271,6 +272,7 @@ impl Listening {
         let is_http = uri.scheme_str() == Some("http");
         let for_store = is_for_store(&host, uri.path(), &self.bucket, self.host.as_deref());
         let is_put = request.method() == Method::PUT;
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let is_conditional = is_put && request.headers().contains_key(header::IF_NONE_MATCH);
         let is_listing = uri
             .query()
@@ -289,7 +291,7 @@ impl Listening {
             if is_put {
                 self.known.incomplete.store(0, Relaxed);
             }
-            self.note_lifecycle(response.headers());
+            self.note_lifecycle(response.headers(), is_read);
             return normalized(response, is_listing).await;
         }
         // object_store asks for a machine's credentials in two ways, and the 403 tells it which one works.

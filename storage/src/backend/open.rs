@@ -91,6 +91,7 @@ pub struct OpenStore {
     /// Its URL, in one spelling.
     pub url: String,
     stack: Stack,
+    folder: Option<FileBackend>,
 }
 
 /// Makes the store with its wrappers for a job.
@@ -111,6 +112,15 @@ impl OpenStore {
             counters,
             url: url.to_owned(),
             stack,
+            folder: None,
+        }
+    }
+
+    /// Whether this is a folder that is no longer at its URL. It stays open, so its requests would still succeed.
+    pub async fn is_displaced(&self) -> bool {
+        match &self.folder {
+            Some(folder) => folder.is_displaced().await,
+            None => false,
         }
     }
 
@@ -131,6 +141,7 @@ impl OpenStore {
             stack: Arc::new(move |pace| Arc::new(wrap((self.stack)(pace)))),
             counters: self.counters,
             url: self.url,
+            folder: self.folder,
         }
     }
 }
@@ -163,6 +174,7 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
     } else if matches!(place, Place::File(_)) {
         bounds.deadline = bounds.deadline.max(FILE_TIMEOUT);
     }
+    let mut folder = None;
     let stack: Stack = match place {
         Place::File(path) => {
             let backend = FileBackend::open(&path, config.create_root).map_err(|error| match error.kind() {
@@ -173,6 +185,7 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
                 std::io::ErrorKind::TimedOut => BackendError::unavailable("open", normal.clone(), error),
                 _ => wrong(error.to_string()),
             })?;
+            folder = Some(backend.clone());
             stack(move |pace| backend.paced(pace), config, bounds, &counters)
         }
         Place::Memory(name) => {
@@ -199,6 +212,7 @@ pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> 
         counters,
         url: normal,
         stack,
+        folder,
     })
 }
 

@@ -291,6 +291,7 @@ mod tests {
             claim: None,
             header: None,
             damage: Arc::default(),
+            evicted: tresor_proto::damage::Damage::default(),
             lists: LogLists::default(),
             stores: stores.collect(),
         };

@@ -152,6 +152,8 @@ pub struct LeaseVault {
     pub header: Option<ObjectHash>,
     /// Where verifies have found damage: nothing is to rely on what lies there.
     pub damage: Arc<Damage>,
+    /// The part of that which is no damage: packs that a cycle deletes without a list.
+    pub evicted: Damage,
     /// What the log knows of its lists of packs.
     pub lists: LogLists,
     /// All of its stores, if it has several. [`Self::url`] is that of the main one.

@@ -53,6 +53,9 @@ use crate::limits::Limits;
 use crate::metrics::{IndexNumbers, Metrics, Room};
 use crate::unfinished::Unfinished;
 
+/// How long a job waits to learn whether an open folder is still at its URL.
+const FOLDER_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
+
 /// How long an unused index stays open. Opening one takes some requests and tens of milliseconds, and keeping one takes some hundred megabytes.
 const IDLE: Duration = Duration::from_secs(300);
 /// How often to try to open an index that the last job of an earlier claim has just released, and the pause between the tries.
@@ -324,7 +327,14 @@ impl Vaults {
     async fn shared(&self, entry: &Entry, url: String) -> Result<OpenStore, JobError> {
         let known = lock(&entry.stores).get(&url).cloned();
         if let Some(store) = known {
-            return Ok(store);
+            // ◆ A job has to see what is at the URL now, or a check would vouch for a folder that nobody finds again. One that hangs fails the job's own requests.
+            if !tokio::time::timeout(FOLDER_PATIENCE, store.is_displaced())
+                .await
+                .unwrap_or(false)
+            {
+                return Ok(store);
+            }
+            lock(&entry.stores).remove(&url);
         }
         let store = self.opened(&url, false).await?;
         // If another job has opened it meanwhile, both use that one, with its limits.

@@ -225,6 +225,7 @@ pub(super) fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String>
         header: some_array("header hash", &message.header)?,
         // The worker would rely on damaged data if it ignored this list. So the job must go to another worker.
         damage: Arc::new(Damage::from_bytes(&message.damage).map_err(|error| format!("known damage {error}"))?),
+        evicted: Damage::from_bytes(&message.evicted).map_err(|error| format!("evicted packs {error}"))?,
         lists,
         stores: store::vault_stores(message.stores)?,
     })

@@ -63,7 +63,11 @@ impl Copier<'_> {
             if branch.writer.cluster == self.engine.claim.cluster || list.counts(branch.point, branch.writer) {
                 continue;
             }
-            if !is_known(saved_id(branch.point)) {
+            let point = self.saved_id(branch.point);
+            if self.engine.port.counts(point).await? {
+                // An attempt may have ended between the new point and its hold.
+                self.hand_over(&engine.vault, &branch).await?;
+            } else if !is_known(point) {
                 if !self.is_whole_here(&branch).await? {
                     continue;
                 }
@@ -93,7 +97,7 @@ impl Copier<'_> {
     }
 
     async fn save(&self, engine: &Engine, branch: &Manifest) -> Result<(), WorkerError> {
-        let (main, point) = (&engine.vault, saved_id(branch.point));
+        let (main, point) = (&engine.vault, self.saved_id(branch.point));
         let name = names::point(branch.item, point);
         // An attempt may have ended between its put and the log's entry.
         main.backend.delete(&name).await.map_err(tresor_storage::Error::from)?;
@@ -103,6 +107,13 @@ impl Copier<'_> {
         if self.has_newer_list().await? {
             return Err(CopyError::Overtaken(branch.point).into());
         }
+        self.hand_over(main, branch).await
+    }
+
+    /// Has the log adopt and hold the saved point.
+    async fn hand_over(&self, main: &Vault, branch: &Manifest) -> Result<(), WorkerError> {
+        let point = self.saved_id(branch.point);
+        let name = names::point(branch.item, point);
         let catalogue = read_newest(main).await?.catalogue;
         if let Found::Point(mut saved, _) = read_found(main, &catalogue, name).await? {
             saved.held = Some(format!("saved from a returning store; was point {}", branch.point));
@@ -142,7 +153,7 @@ impl Copier<'_> {
         Ok(BackupRequest {
             item: branch.item,
             item_name: branch.item_name.clone(),
-            point: saved_id(branch.point),
+            point: self.saved_id(branch.point),
             disks: disks.collect(),
             files,
             parent: None,
@@ -155,11 +166,13 @@ impl Copier<'_> {
             when_read: None,
         })
     }
-}
 
-fn saved_id(branch: PointId) -> PointId {
-    let hash = blake3::derive_key("tresor 2026 id of a saved branch point", &branch.0);
-    PointId(*hash.first_chunk().expect("a hash has 32 bytes"))
+    /// ◆ Two returning stores may have the same point. With one id, the job of each would replace the manifest of the other.
+    fn saved_id(&self, branch: PointId) -> PointId {
+        let input = [&branch.0[..], &self.engine.store.number.to_le_bytes()].concat();
+        let hash = blake3::derive_key("tresor 2026 id of a saved branch point", &input);
+        PointId(*hash.first_chunk().expect("a hash has 32 bytes"))
+    }
 }
 
 /// Lets a backup put packs and manifest under the session of the copy job. The job hands the point to the log afterwards.

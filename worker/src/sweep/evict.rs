@@ -45,13 +45,14 @@ pub(crate) trait Evictor: Sync {
 }
 
 /// Deletes what no point needs, except for `spared`, and waits until the store takes objects again. Returns whether the log has fenced any pack.
+/// An earlier attempt may have ended after it had `fenced` some.
 ///
 /// # Errors
 /// [`SweepError::StillFull`]; others by cause.
 pub(crate) async fn evict(
     engine: &SweepEngine,
     work: &SweepWork,
-    spared: &BTreeSet<PackId>,
+    (spared, fenced): (&BTreeSet<PackId>, &Damage),
     log: &dyn Evictor,
 ) -> Result<bool, WorkerError> {
     let work = &SweepWork {
@@ -66,7 +67,8 @@ pub(crate) async fn evict(
     let main = Main::of(engine);
     let names = read_names(main.here()).await?;
     let candidates = names.packs.iter().filter(|(pack, _)| {
-        !spared.contains(pack) && !is_in(&engine.damage, *pack) && may_evict(engine, work, before.as_ref(), *pack)
+        let is_damaged = is_in(&engine.damage, *pack) && !is_in(fenced, *pack);
+        !spared.contains(pack) && !is_damaged && may_evict(engine, work, before.as_ref(), *pack)
     });
     // The list of the last step is that of this cycle. Nothing leads on from its gone packs yet, so hints into them still count.
     let before = before.as_ref().filter(|_| work.step != SweepStep::Delete);

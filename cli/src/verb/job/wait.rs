@@ -114,7 +114,22 @@ pub(crate) async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<J
             }
         }
     }
+    // The node of one command fails a backup at its first attempt, so that its item counts as failing.
+    let may_pass = job
+        .attempts
+        .last()
+        .is_some_and(|last| !["invalid", "cancelled"].contains(&last.kind.as_str()));
+    if app.is_node_brief() && job.kind == "backup" && job.state == "failed" && job.attempts.len() > known && may_pass {
+        note_given_up(app, &job);
+    }
     Ok(job)
+}
+
+fn note_given_up(app: &App, job: &Job) {
+    app.screen.note(&format!(
+        "job {} is not tried again, because `tresor node start` does not run",
+        job.id
+    ));
 }
 
 /// Tells the person that a job still waits for a worker.
@@ -175,10 +190,7 @@ pub(crate) async fn give_up(app: &App, cluster: &Cluster, mut job: Job, known: u
     }
     // Another command that waits for the job may have ended it already.
     cluster.end_job(job.id).await?;
-    app.screen.note(&format!(
-        "job {} is not tried again, because `tresor node start` does not run",
-        job.id
-    ));
+    note_given_up(app, &job);
     job.state = String::from("failed");
     Ok(job)
 }

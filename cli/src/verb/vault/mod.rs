@@ -33,6 +33,11 @@ pub(crate) use remove::check as check_removal;
 pub(crate) use sweep::do_due;
 
 pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
+    if matches!(verb, VaultVerb::Create(_)) && app.store().is_some_and(|url| url.starts_with("memory:")) {
+        return Err(CliError::usage(
+            "--store must be a folder or a bucket: a store in memory loses everything when its process ends",
+        ));
+    }
     let cluster = match verb {
         // It needs nothing but the two stores.
         VaultVerb::Seed(_) => None,

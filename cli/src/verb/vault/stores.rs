@@ -336,7 +336,9 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
     let of = args.of;
     let (name, store) = (human::plain(&of.name), human::url(&of.store));
     if args.delete_data {
-        let question = format!("This deletes all data of vault {name} in store {store} for ever. Go on?");
+        let question = format!(
+            "This deletes all data of vault {name} in store {store} for ever. The other stores are checked for missing objects first; only `tresor vault verify` finds changed bytes there. Go on?"
+        );
         confirm(&app.screen, args.yes, &question)?;
     }
     let vault = of_either(app, cluster, Some(&of.name)).await?;

@@ -22,11 +22,11 @@ impl Protection {
         let totals = &self.totals;
         let mut parts = Vec::new();
         for (count, words) in [
+            (totals.harmed, "with a damaged newest point"),
             (totals.failing, "failing"),
             (totals.never, "never backed up"),
             (totals.late, "late"),
             (totals.no_schedule, "without a schedule"),
-            (totals.harmed, "with a damaged newest point"),
         ] {
             if count > 0 {
                 parts.push(format!("{} {words}", human::count(count)));
@@ -36,7 +36,6 @@ impl Protection {
         if unread > 0 {
             parts.push(format!("{} could not be read", human::many(unread, "vault")));
         }
-        parts.extend(self.vaults_unsafe.iter().cloned());
         let of = match totals.protected {
             0 if self.head.is_of_some() => String::from("No protected item fits --vault, --policy and --label"),
             0 => String::from("Nothing is protected"),
@@ -54,9 +53,15 @@ impl Protection {
             false if self.is_well() => Tone::Good,
             false => Tone::Warn,
         };
+        // Damage and stores in danger come first.
+        let vaults: String = self
+            .vaults_unsafe
+            .iter()
+            .flat_map(|verdict| [verdict.as_str(), ". "])
+            .collect();
         match parts.is_empty() {
-            true => (format!("{of}."), tone),
-            false => (format!("{of}; {}.", parts.join(", ")), tone),
+            true => (format!("{vaults}{of}."), tone),
+            false => (format!("{vaults}{of}; {}.", parts.join(", ")), tone),
         }
     }
 

@@ -42,7 +42,12 @@ fn a_suspicion_is_looked_into_at_once() {
     let (mut story, presence) = (with_a_point(), &mut Presence::default());
     let (vault, store, finding) = (MAIN, 0, StoreFinding::Suspicion(String::from("a pack is gone"), None));
     story.does(Command::NoteStore { vault, store, finding });
+    let item = story.protect("db", None);
+    let finding = StoreFinding::Suspicion(String::from("a restore failed"), Some(story.backs_up(item)));
+    story.does(Command::NoteStore { vault, store, finding });
     assert_eq!(levels(&story, presence), ["recipes"]);
+    story.verifies(MAIN, story.worker, "recipes", 0);
+    assert_eq!(levels(&story, presence), ["all"], "one suspicion hides no other");
 }
 
 #[test]

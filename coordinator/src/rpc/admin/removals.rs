@@ -9,20 +9,23 @@ use tresor_proto::damage::Damage;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 
 use super::stores::key_for;
+use crate::lead::placement::has_worker;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
 use crate::rpc::kinds::Kind;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::State;
-use crate::state::command::{Command, StoreTask, Work};
+use crate::state::command::{Command, StoreFinding, StoreTask, Work};
 use crate::state::entry::{Actor, IdempotencyKey};
 use crate::state::rows::{Job, JobState};
+use crate::state::{BATCH_MAX, State};
 use crate::view::convert;
 use crate::view::error::found;
 
 /// How often, and after which pause, a call looks whether its checks have ended. Then the caller has to ask again.
 const POLLS: u32 = 150;
 const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// A check is cancelled if no worker could take it after this time, milliseconds. The workers of a lost site never come back.
+const NO_WORKER_MS: i64 = 60_000;
 
 /// The ended checks of some stores.
 #[derive(Debug, Default)]
@@ -64,6 +67,21 @@ impl Services {
             let made = self.enqueue(caller, key, None, 1, |_| Ok((vault, Work::Store { store, task })));
             queued.insert(store, changed!(Job, made.await?)?);
         }
+        for job in queued.values().copied() {
+            let is_stranded = self.handle.read(|state| {
+                let row = state
+                    .jobs()
+                    .get(&job)
+                    .filter(|row| matches!(row.state, JobState::Queued { .. }));
+                let late = row.filter(|row| self.now(state).since(row.created) >= NO_WORKER_MS);
+                late.is_some_and(|row| !has_worker(state, &self.known(), row, self.clock.monotonic_ms()))
+            });
+            if is_stranded {
+                self.handle
+                    .change_if_due(Actor::Cluster, Command::Cancel { job })
+                    .await?;
+            }
+        }
         for _ in 0..POLLS {
             let jobs: Answer<BTreeMap<_, _>> = self.handle.read(|state| {
                 let row = |id: &JobId| Ok::<_, Refused>((*id, found(state.jobs().get(id), "job", id)?.clone()));
@@ -91,6 +109,30 @@ impl Services {
             };
             self.handle.change_if_due(Actor::Cluster, doubt).await?;
         }
+        Ok(())
+    }
+
+    /// ◆ Marks points that no checked store can restore. This comes before the removal, because a repeated request checks nothing after that.
+    pub(super) async fn note_damaged(&self, checked: &Checked, damaged: &[PointId]) -> Answer<()> {
+        let store = checked
+            .jobs
+            .keys()
+            .copied()
+            .find(|store| checked.has_ended_well(*store));
+        let Some((vault, store)) = checked.vault.zip(store).filter(|_| !damaged.is_empty()) else {
+            return Ok(());
+        };
+        for points in damaged.chunks(BATCH_MAX) {
+            let harmed = points.to_vec();
+            self.handle
+                .change(Actor::Cluster, None, Command::ReportFindings { vault, harmed })
+                .await?;
+        }
+        // A verify finds the lost packs, so that backups store their data again.
+        let finding = StoreFinding::Suspicion(String::from("a lost store had the only copy of some data"), None);
+        self.handle
+            .change_if_due(Actor::Cluster, Command::NoteStore { vault, store, finding })
+            .await?;
         Ok(())
     }
 
@@ -174,7 +216,10 @@ impl Checked {
             ));
         }
         let failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
-        let why = failure.map_or("its job was cancelled", |failure| &failure.message);
+        let why = failure.map_or(
+            "its job was cancelled, or no worker of this version reaches the store",
+            |failure| &failure.message,
+        );
         let hint = failure
             .map(|failure| failure.hint.as_str())
             .filter(|hint| !hint.is_empty());

@@ -12,11 +12,11 @@ use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
 use crate::rpc::kinds::Kind;
 use crate::rpc::refused::{Answer, Refused};
-use crate::state::command::{Command, StoreChange, StoreFinding, StoreSpec, StoreTask, Work};
-use crate::state::entry::{Actor, IdempotencyKey};
+use crate::state::State;
+use crate::state::command::{Command, StoreChange, StoreSpec, StoreTask, Work};
+use crate::state::entry::IdempotencyKey;
 use crate::state::rows::{Job, VaultState};
 use crate::state::stores::{Store, Stores};
-use crate::state::{BATCH_MAX, State};
 use crate::view::error::{found, shown};
 use crate::view::{convert, fields, resolve, stores};
 
@@ -170,6 +170,7 @@ impl Services {
         if message.dry_run {
             return self.look(|state| try_removal(state, &message, found)).await;
         }
+        self.note_damaged(&checked, &damaged).await?;
         let (mut given_up, mut named, mut taken) = (0, Vec::new(), None);
         let mut removes = |state: &State| -> Answer<Command> {
             let vault = resolve::vault(state, &message.vault)?;
@@ -199,22 +200,6 @@ impl Services {
             self.handle.change(caller.actor.clone(), None, next).await?;
         }
         self.want_no_more_than_are_left(caller, vault).await?;
-        for points in damaged.chunks(BATCH_MAX) {
-            let harmed = points.to_vec();
-            self.handle
-                .change(Actor::Cluster, None, Command::ReportFindings { vault, harmed })
-                .await?;
-        }
-        if !damaged.is_empty() {
-            // A verify finds the lost packs, so that backups store their data again.
-            let store = self
-                .handle
-                .read(|state| state.stores().get(&vault).map_or(0, |row| row.main));
-            let finding = StoreFinding::Suspicion(String::from("a lost store had the only copy of some data"), None);
-            self.handle
-                .change_if_due(Actor::Cluster, Command::NoteStore { vault, store, finding })
-                .await?;
-        }
         self.copy_what_is_due(vault).await?;
         let job = self.handle.read(|state| {
             let number = resolve::store(state, vault, &message.store).ok()?;

@@ -2,7 +2,7 @@
 
 use tresor_proto::v1::{self, report_store_request::Finding};
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
+use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, words};
@@ -34,6 +34,29 @@ impl AgentService {
                 .await?;
         }
         Ok(v1::ReportStoreResponse {})
+    }
+
+    /// ◆ A backup that began before an eviction may rely on evicted packs. If it was killed after its manifest, no commit has refused it. So its adopted point counts
+    /// as harmed until a verify has read it.
+    pub(super) async fn doubt_adopted(&self, vault: VaultId, made: Vec<(PointId, SessionId)>) -> Answer<()> {
+        let handle = &self.services.handle;
+        for (point, session) in made {
+            let main = handle.read(|state| {
+                let is_doubted = state.precedes_eviction(vault, session) && state.points().contains(&point);
+                is_doubted.then(|| state.stores().get(&vault).map_or(FIRST_STORE, |row| row.main))
+            });
+            let Some(store) = main else { continue };
+            let harmed = vec![point];
+            handle
+                .change(Actor::Cluster, None, Command::ReportFindings { vault, harmed })
+                .await?;
+            let why = String::from("a backup was interrupted while the full store was freed");
+            let finding = StoreFinding::Suspicion(why, Some(point));
+            handle
+                .change(Actor::Cluster, None, Command::NoteStore { vault, store, finding })
+                .await?;
+        }
+        Ok(())
     }
 
     /// Notes a failure that casts doubt on what a store holds. It counts until a verify has looked into it.
@@ -81,7 +104,7 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
             (before != Some(&lifecycle)).then_some(StoreFinding::Lifecycle(lifecycle))
         }
         Finding::Suspicion(why) => {
-            let is_news = known.is_none_or(|known| known.suspicion.is_none());
+            let is_news = known.is_none_or(|known| !known.suspects(None));
             is_news.then(|| StoreFinding::Suspicion(words::cut(&why), None))
         }
         Finding::Unreadable(packs) => Some(StoreFinding::Unreadable(words::damage(&packs)?)),
@@ -104,13 +127,13 @@ fn suspicion(state: &State, id: JobId, failure: &Failure) -> Option<Command> {
         } if is_unread => (*store, None),
         Work::Verify { point: None, .. } if is_unread => (main, None),
         Work::Sweep { .. } if is_loss => (main, None),
+        // With several stores, copy jobs find out which one it is.
+        Work::Backup { .. } if failure.kind == Kind::Missing && state.stores_of(vault).len() == 1 => (main, None),
         work if failure.kind == Kind::Corrupt => (main, Some(work.point()?)),
         _ => return None,
     };
     let is_known = point.is_some_and(|point| state.points().get(&point).is_none_or(|row| row.harmed));
-    let is_noted = state
-        .condition(vault, store)
-        .is_some_and(|known| known.suspicion.is_some());
+    let is_noted = state.condition(vault, store).is_some_and(|known| known.suspects(point));
     let finding = StoreFinding::Suspicion(format!("job {id} failed: {}", failure.message), point);
     (!is_known && !is_noted).then_some(Command::NoteStore { vault, store, finding })
 }

@@ -189,6 +189,7 @@ pub(in crate::rpc) fn vault_message(state: &State, id: VaultId, vault: &Vault) -
         cluster,
         header: header.into(),
         damage: state.known_damage(id).to_bytes().into(),
+        evicted: state.evicted(id).to_bytes().into(),
         list: lists.newest,
         lists_known: lists.known,
         cycle: lists.cycle,

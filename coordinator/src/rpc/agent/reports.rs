@@ -190,8 +190,17 @@ impl AgentService {
         if !of_machine && handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
             self.suspect_store(job, &failure).await;
         }
+        // The command would cancel the job, and then neither the item nor a report would show the failure.
+        let is_backup = handle.read(|state| {
+            state
+                .jobs()
+                .get(&job)
+                .is_some_and(|row| !row.spec.work.items().is_empty())
+        });
+        let is_last = is_backup && failure.kind != failure::Kind::Lost && self.services.known().is_of_one_command();
         let retry_at = match failure.kind {
             failure::Kind::Cancelled => None,
+            _ if is_last => None,
             kind => {
                 handle.read(|state| retries::retry_reported(state, job, kind, of_machine, self.services.now(state)))
             }
@@ -310,6 +319,8 @@ impl AgentService {
                 adopted += count;
             }
         }
+        let made = points.iter().zip(&makers).map(|(found, maker)| (found.point, *maker));
+        self.doubt_adopted(vault, made.collect()).await?;
         self.hold(vault, held).await?;
         if !deleted.is_empty() {
             let points = deleted;

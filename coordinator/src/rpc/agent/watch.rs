@@ -281,6 +281,7 @@ impl AgentService {
 fn index_vault(state: &State, id: VaultId, row: &Vault, claim: VaultClaim) -> v1::LeaseVault {
     let lists = lists(state, id);
     v1::LeaseVault {
+        evicted: bytes::Bytes::new(),
         id: id.0.to_vec().into(),
         key: bytes::Bytes::new(),
         name: row.spec.name.clone(),

@@ -346,6 +346,10 @@ impl AgentService {
         let (answer, shares, drained, coordinators, (ended, unknown)) = self.services.handle.read(|state| {
             let drained = state.workers().get(&worker).is_some_and(|row| row.drained);
             let mut presence = self.services.known();
+            match request.checks_claims {
+                true => presence.without_checks.remove(&worker),
+                false => presence.without_checks.insert(worker),
+            };
             for (vault, room) in words::rooms(state, &request.rooms) {
                 presence.rooms.note(vault, room);
             }

@@ -156,4 +156,5 @@ fn short(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep, room: Room) -
 }
 
 #[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests;

@@ -25,7 +25,7 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -59,6 +59,7 @@ pub struct FileBackend {
 #[derive(Debug)]
 struct Root {
     fd: OwnedFd,
+    path: PathBuf,
     threads: Threads,
     /// Folders whose entries were synced by this process.
     synced: Mutex<HashSet<String>>,
@@ -78,6 +79,14 @@ impl FileBackend {
             pace: Pace::default(),
             buffers: Buffers::new(),
         })
+    }
+
+    /// Whether its path leads elsewhere now, or nowhere: the folder was moved, replaced or unmounted.
+    pub(super) async fn is_displaced(&self) -> bool {
+        let root = Arc::clone(&self.root);
+        let identity = |stat: Stat| (stat.st_dev, stat.st_ino);
+        let differs = move || rustix::fs::stat(&root.path).map(identity) != rustix::fs::fstat(&root.fd).map(identity);
+        self.root.threads.run(differs).await.unwrap_or(true)
     }
 
     pub(super) fn paced(&self, pace: Pace) -> Self {
@@ -145,6 +154,7 @@ impl Root {
         let root = Self {
             threads: Threads::of(fd.as_fd()),
             fd,
+            path: path.to_owned(),
             synced: Mutex::default(),
             unnamed: AtomicBool::new(true),
         };

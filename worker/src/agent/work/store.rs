@@ -225,6 +225,7 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<D
     let verifying = verify::run(&target, level.unwrap_or(Level::Recipes), &options, &progress);
     let mut report = job.unless_stopped(Box::pin(verifying)).await?;
     verifying::check(&report)?;
+    verifying::excuse_evicted(job, &mut report);
 
     let others = copies.members().iter().filter(|other| other.number != store.number);
     let others: Vec<Arc<dyn Backend>> = others.map(|other| Arc::clone(&other.backend)).collect();

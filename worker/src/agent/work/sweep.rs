@@ -50,7 +50,12 @@ pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
     // A store that lacks its newest pack looks as if somebody had set it back.
     let newest = job.lease.vault.stores.iter().filter_map(|store| store.last).collect();
     let has_evicted = job
-        .unless_stopped(Box::pin(sweep::evict(&engine, work, &newest, &job.reports())))
+        .unless_stopped(Box::pin(sweep::evict(
+            &engine,
+            work,
+            (&newest, &job.lease.vault.evicted),
+            &job.reports(),
+        )))
         .await?;
     if has_evicted && work.step != SweepStep::Delete {
         // The log has made this cycle void, and begins it anew.

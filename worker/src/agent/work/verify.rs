@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tresor_proto::v1;
 use tresor_storage::backend::Backend;
+use tresor_storage::vault::names;
 use tresor_storage::verify::{self, Finding, Options, Report, Scope, Target};
 use tresor_storage::{Error, survey};
 use tresor_vocabulary::causes::chain;
@@ -42,10 +43,11 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<Done, JobError> 
         target = surveyed(job, target, &job.lease.vault.url, vault.vault.backend.as_ref()).await?;
     }
     let progress = job.activity.count_verify();
-    let report = job
+    let mut report = job
         .unless_stopped(Box::pin(verify::run(&target, level, &options, &progress)))
         .await?;
     check(&report)?;
+    excuse_evicted(job, &mut report);
     mark(job, &vault, &report).await;
     Ok(done(&vault, &report, work.point.is_none()))
 }
@@ -61,6 +63,14 @@ pub(super) async fn surveyed(job: &Job, target: Target, url: &str, store: &dyn B
         Ok(target.with_archived(survey::archived(store, is_suspected).await?))
     };
     job.unless_stopped(surveying).await
+}
+
+/// Evicted packs are missing, although the newest list still has them. That is no finding unless a point needs them.
+pub(super) fn excuse_evicted(job: &Job, report: &mut Report) {
+    let is_evicted = |pack| damage::is_in(&job.lease.vault.evicted, pack);
+    report
+        .findings
+        .retain(|finding| !finding.harms.is_empty() || !names::parse_pack(&finding.object).is_some_and(is_evicted));
 }
 
 /// Whether a verify came to its end and knew everything that it met.

@@ -93,6 +93,7 @@ fn lease_vault(id: VaultId) -> LeaseVault {
         }),
         header: None,
         damage: Arc::default(),
+        evicted: Damage::default(),
         lists: LogLists::default(),
         stores: Vec::new(),
     }

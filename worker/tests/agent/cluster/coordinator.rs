@@ -151,6 +151,7 @@ impl Fake {
             claim: None,
             header: None,
             damage: Arc::default(),
+            evicted: tresor_proto::damage::Damage::default(),
             lists: LogLists::default(),
             stores: Vec::new(),
         };

@@ -257,6 +257,26 @@ async fn only_a_store_that_has_passed_its_check_and_has_no_expiry_rule_counts_as
 }
 
 #[tokio::test]
+async fn a_check_that_no_worker_can_take_ends_and_nothing_is_removed() {
+    let cluster = with_two_regions().await;
+    cluster.presence.lock().unwrap().without_checks.insert(cluster.worker);
+    let remove = || v1::RemoveStoreRequest {
+        idempotency_key: key(2),
+        vault: String::from("main"),
+        store: String::from("0"),
+        ..v1::RemoveStoreRequest::default()
+    };
+    assert_eq!(
+        info(&refused(call!(cluster, remove_store, remove()), "retry")).field,
+        "checks"
+    );
+    cluster.node.advance(60_000);
+    cluster.hears(cluster.worker);
+    let status = refused(call!(cluster, remove_store, remove()), "fenced");
+    assert!(status.message().contains("no worker"), "{}", status.message());
+}
+
+#[tokio::test]
 async fn nobody_fails_over_to_a_store_that_does_not_answer() {
     let mut cluster = with_two_regions().await;
     cluster.node.does(Command::SetStore {

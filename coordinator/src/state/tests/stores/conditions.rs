@@ -38,3 +38,19 @@ fn a_backup_that_began_before_an_eviction_does_not_count() {
     bench.refuses(Actor::Worker(worker), Bench::completion(leased, Outcome::Backup(made)));
     assert!(!bench.state.known_damage(VAULT).is_empty());
 }
+
+#[test]
+fn no_verify_lifts_the_fence_of_an_eviction_and_earlier_sessions_are_known() {
+    let (mut bench, worker) = Bench::with_points(1);
+    bench.begins(SweepSpec::default());
+    let packs = pack_of(SessionId(1));
+    bench.by(
+        Actor::Worker(worker),
+        note(FIRST_STORE, StoreFinding::Evicting(packs.clone())),
+    );
+    let mut state = bench.state.clone();
+    state.note_damage(VAULT, &Damage::default(), true);
+    assert_eq!(state.known_damage(VAULT), packs);
+    assert!(state.precedes_eviction(VAULT, SessionId(bench.index - 1)));
+    assert!(!state.precedes_eviction(VAULT, SessionId(bench.index + 1)));
+}
