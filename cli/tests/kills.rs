@@ -425,7 +425,8 @@ fn kill_a_restore_in_place_before_each_write() {
     let run: Run = |command, moment| trace::run_writing("target.raw", command, moment);
     kill_by(run, &stage, &restore, (0, 1), |stage, moment, call| {
         let left = std::fs::read(&target).unwrap();
-        if left != old && left != new {
+        let is_unfinished = left != old && left != new;
+        if is_unfinished {
             let text = b"Tresor has begun to restore this disk";
             assert!(left.starts_with(text), "moment {moment} ({call})");
             // Before the first write between them, and after the last one, the edges may be there in part.
@@ -445,6 +446,10 @@ fn kill_a_restore_in_place_before_each_write() {
         }
         stage.done(&restore);
         assert!(std::fs::read(&target).unwrap() == new, "moment {moment} ({call})");
+        if is_unfinished {
+            // Until then `status` names the refused backup with its reason.
+            stage.done(&["backup", &target, "--item", "half"]);
+        }
         assert!(
             !stage.done(&["status"]).stdout.contains("unfinished"),
             "moment {moment} ({call})"

@@ -95,7 +95,7 @@ fn whoever_calls_a_store_lost_is_told_what_the_other_one_lacks() {
     let (point, _) = back_up(&site, 1);
     std::fs::remove_dir_all(site.path("b/packs")).unwrap();
     let remove = ["vault", "store", "remove", "main", "0", "--lost"];
-    site.says(&remove, 2, &["leaves 1 recovery point damaged", &point[..12]]);
+    site.says(&remove, 2, &["leaves 1 recovery point damaged", "of web"]);
     let removed = site.json(&[&remove[..], &["--yes"]].concat());
     assert_eq!(removed["damaged"][0]["point"], point.as_str(), "{removed}");
     site.says(&["status", "--check"], 3, &["1 recovery point is damaged"]);

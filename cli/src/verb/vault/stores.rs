@@ -437,14 +437,7 @@ fn removed_text(shown: &RemovedShown) -> String {
 fn named(points: &[PointNamed], count: u64) -> String {
     let some = points.iter().take(POINTS_SHOWN);
     let mut text: String = some
-        .map(|point| {
-            format!(
-                "  {} of {}, point {}\n",
-                point.time,
-                human::plain(&point.item),
-                point.point
-            )
-        })
+        .map(|point| format!("  {} of {}\n", point.time, human::plain(&point.item)))
         .collect();
     if count as usize > POINTS_SHOWN.min(points.len()) {
         text.push_str("  …\n");

@@ -77,6 +77,7 @@ impl Protection {
             facts: vec![
                 ("items", Cell::count(totals.items)),
                 ("ok", Cell::count(totals.ok)),
+                ("damaged", bad(totals.damaged, Tone::Bad)),
                 ("late", bad(totals.late, Tone::Warn)),
                 ("failing", bad(totals.failing, Tone::Bad)),
                 ("never backed up", bad(totals.never, Tone::Bad)),
