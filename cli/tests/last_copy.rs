@@ -318,10 +318,17 @@ impl World {
                 }
             }
             how => {
-                let is_prey = |name: &PathBuf| how == 3 || name.starts_with("packs") || name.starts_with("points");
-                for name in self.objects(store).into_iter().filter(is_prey) {
+                // Objects have random names, so the order is that of the points' bytes.
+                let needs: BTreeMap<_, _> = self.points.values().cloned().collect();
+                let rest = ["vault.pb", "keys", "cluster", "catalog", "index"].map(PathBuf::from);
+                for prey in needs
+                    .into_values()
+                    .flatten()
+                    .chain(rest.into_iter().filter(|_| how == 3))
+                {
                     if self.below(3) == 0 {
-                        std::fs::remove_file(folder.join(name)).unwrap();
+                        let names = self.objects(store).into_iter().filter(|name| name.starts_with(&prey));
+                        names.for_each(|name| std::fs::remove_file(folder.join(name)).unwrap());
                     }
                 }
             }

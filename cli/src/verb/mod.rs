@@ -42,7 +42,7 @@ use crate::error::CliError;
 use crate::exit::Code;
 use crate::screen::Answer;
 
-pub(crate) use job::{has_ended, wait, wait_done};
+pub(crate) use job::{has_ended, wait, wait_done, wait_new};
 pub(crate) use vault::first_vault;
 
 pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {

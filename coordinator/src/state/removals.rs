@@ -31,7 +31,13 @@ impl State {
     ) -> Result<Vec<PointId>, Refusal> {
         let (row, store) = self.store(id, number)?;
         if !store.stays() {
-            // Its objects are being deleted already.
+            // ◆ Its objects are to be deleted already. But the job may have refused that, because the others have lost something since.
+            if !is_lost && store.heard.is_some() && !row.others(number).any(|(other, _)| has_passed(other)) {
+                return Err(Refusal::held(format!(
+                    "no other store has passed a check, so store {} may have the last copy; take its removal back with `tresor vault store fill`, or say that it is lost",
+                    store.url
+                )));
+            }
             return Ok(Vec::new());
         }
         let points = self.check_loss(id, number, is_lost)?;
@@ -42,13 +48,9 @@ impl State {
         Ok(points)
     }
 
-    /// The stores to check before one is taken out. None if that gives up no copy: no job has reached the store, or it is out already.
+    /// The stores to check before one is taken out. None if that gives up no copy: no job has reached the store.
     pub(crate) fn stores_to_check(&self, id: VaultId, number: u16, is_lost: bool) -> Vec<u16> {
-        let Some((row, _)) = self
-            .store(id, number)
-            .ok()
-            .filter(|(_, store)| store.stays() && store.heard.is_some())
-        else {
+        let Some((row, _)) = self.store(id, number).ok().filter(|(_, store)| store.heard.is_some()) else {
             return Vec::new();
         };
         let may_have = |store: &Store| store.is_present() || is_lost && store.stays() && store.heard.is_some();

@@ -21,6 +21,7 @@ pub(crate) use shown::tests::running as running_job;
 pub(crate) use shown::{JobShown, table};
 pub(crate) use wait::{
     UNBEGUN, done, ends_with_command, give_up, has_ended, is_put_off, put_off_text, unbegun_text, wait, wait_done,
+    wait_new,
 };
 
 #[derive(Serialize)]

@@ -326,6 +326,15 @@ pub(crate) async fn wait_done(app: &App, cluster: &Cluster, job: Job) -> Result<
     Ok(done(Box::pin(wait(app, cluster, job)).await?)?)
 }
 
+/// As [`wait_done`], for a job that this command has just caused. Its first attempt may have begun already, and is not one of an earlier process.
+pub(crate) async fn wait_new(app: &App, cluster: &Cluster, id: u64) -> Result<Job, CliError> {
+    let mut job = cluster.get_job(id).await?;
+    if !has_ended(&job) {
+        job.attempts.clear();
+    }
+    Box::pin(wait_done(app, cluster, job)).await
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::shown::tests::running;

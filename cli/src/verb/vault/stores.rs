@@ -24,7 +24,7 @@ use crate::screen::Answer;
 use crate::verb::entrance::follow_stores;
 use crate::verb::job::{Finished, finish};
 use crate::verb::status::store_fault;
-use crate::verb::wait_done;
+use crate::verb::wait_new;
 
 /// Points that a text names.
 const POINTS_SHOWN: usize = 20;
@@ -389,8 +389,7 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
     let leaving = vault.stores.iter().find(|store| is_named(store, &of.store));
     let versions_stay = args.delete_data && leaving.is_some_and(|store| vault.versioned.contains(&store.url));
     if removed.job > 0 {
-        let job = cluster.get_job(removed.job).await?;
-        Box::pin(wait_done(app, cluster, job)).await.doing(doing)?;
+        Box::pin(wait_new(app, cluster, removed.job)).await.doing(doing)?;
     }
     follow_stores(app, cluster, &cluster.get_vault(&vault.id).await?);
     let shown = RemovedShown {

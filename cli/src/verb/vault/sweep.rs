@@ -15,7 +15,7 @@ use crate::confirm::confirm;
 use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::wait_done;
+use crate::verb::wait_new;
 
 #[derive(Serialize)]
 struct Swept {
@@ -114,7 +114,7 @@ pub(super) async fn verify_due(app: &App, cluster: &Cluster) -> Result<(), CliEr
         .await?
         .verify_jobs;
     for job in &jobs {
-        Box::pin(wait_done(app, cluster, cluster.get_job(*job).await?)).await?;
+        Box::pin(wait_new(app, cluster, *job)).await?;
     }
     if !jobs.is_empty()
         && let Some(verdict) = cluster

@@ -257,6 +257,24 @@ async fn only_a_store_that_has_passed_its_check_and_has_no_expiry_rule_counts_as
 }
 
 #[tokio::test]
+async fn a_store_whose_data_were_not_deleted_yet_leaves_only_after_another_check() {
+    let mut cluster = with_two_regions().await;
+    let web = cluster.node.protects("web", MAIN, None);
+    let harmed = [cluster.makes_point_in(web, &[0, 1])];
+    let remove = |number, delete_data| v1::RemoveStoreRequest {
+        idempotency_key: key(number),
+        vault: String::from("main"),
+        store: String::from("1"),
+        delete_data,
+        ..v1::RemoveStoreRequest::default()
+    };
+    checked!(cluster, &[], remove_store, remove(2, true)).unwrap();
+    refused(checked!(cluster, &harmed, remove_store, remove(3, false)), "fenced");
+    assert_eq!(vault(&cluster).await.stores[1].state, "being deleted");
+    checked!(cluster, &[], remove_store, remove(4, false)).unwrap();
+}
+
+#[tokio::test]
 async fn a_check_that_no_worker_can_take_ends_and_nothing_is_removed() {
     let cluster = with_two_regions().await;
     cluster.presence.lock().unwrap().without_checks.insert(cluster.worker);
