@@ -84,11 +84,16 @@ fn in_the_way(vault: &v1::Vault, until: Until<'_>) -> Option<String> {
         Until::Replaced(_, old) => vault.stores.iter().find(|store| store.number == old),
         _ => None,
     };
-    let kept = replaced.filter(|old| !old.stays_because.is_empty());
+    let kept = replaced.map(|old| match old.state.as_str() {
+        // It leaves when its deletion has worked.
+        "being deleted" if !old.error.is_empty() => (old, &old.error),
+        _ => (old, &old.stays_because),
+    });
+    let kept = kept.filter(|(_, why)| !why.is_empty());
     let needed = |store: &&Store| until.needs(vault, store);
     let unfilled = vault.stores.iter().filter(needed).find(|store| !store.error.is_empty());
     let why = match (kept, unfilled) {
-        (Some(old), _) => format!("store {} cannot leave yet: {}", human::url(&old.url), old.stays_because),
+        (Some((old, why)), _) => format!("store {} cannot leave yet: {why}", human::url(&old.url)),
         (None, Some(store)) => format!("cannot copy to store {} now: {}", human::url(&store.url), store.error),
         (None, None) => return None,
     };
@@ -407,5 +412,15 @@ mod tests {
         let out = alone("file:///old");
         assert_eq!(reached(&out), [false; 3]);
         assert!(waits.iter().all(|until| until.is_void(&out) && !until.is_void(&both)));
+    }
+
+    #[test]
+    fn a_deletion_that_fails_is_in_the_way_of_a_replacement() {
+        let old = Store {
+            error: String::from("nothing was deleted yet"),
+            ..store(0, "being deleted", 0, 0)
+        };
+        let what = in_the_way(&vault(&[old, store(1, "whole", 9, 0)]), Until::Replaced(ADDED, 0));
+        assert!(what.is_some_and(|what| what.contains("cannot leave yet: nothing was deleted yet")));
     }
 }
