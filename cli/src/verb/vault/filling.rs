@@ -420,7 +420,11 @@ mod tests {
             error: String::from("nothing was deleted yet"),
             ..store(0, "being deleted", 0, 0)
         };
-        let what = in_the_way(&vault(&[old, store(1, "whole", 9, 0)]), Until::Replaced(ADDED, 0));
+        let vault = v1::Vault {
+            stores: vec![old, store(1, "whole", 9, 0)],
+            ..Default::default()
+        };
+        let what = in_the_way(&vault, Until::Replaced(ADDED, 0));
         assert!(what.is_some_and(|what| what.contains("cannot leave yet: nothing was deleted yet")));
     }
 }
