@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-use crate::common::node::{Node, until};
+use crate::common::node::{Node, jobs, until};
 use crate::common::{Ran, Site, first_release_or_skipped, noise};
 
 /// Fields whose values are words that scripts compare with others.
@@ -204,6 +204,10 @@ fn play(site: &Site, file: &str, places: &[(&str, String)]) {
         }
         for (name, value) in &kept {
             command = command.replace(&format!("{{{name}}}"), value);
+        }
+        if command == "tresor job list" && site.path("node.log").exists() {
+            let is_put = |job: &Value| job["kind"] == "catalogue" && job["state"] == "done";
+            until("the node has put a catalogue", || jobs(site).iter().any(is_put));
         }
         if command.starts_with("tresor report capacity") && site.path("made").exists() {
             // The node puts the first catalogue of a vault by its own timer, and the report counts its bytes.
