@@ -10,7 +10,10 @@ export CCACHE_MAXSIZE ?= 5G
 # RocksDB, compiled once for all target folders. `eval "$(make -s env)"` gives a shell the same settings.
 export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb.sh --where)
 export ROCKSDB_STATIC := 1
-SETTINGS := CARGO_TARGET_DIR PATH CCACHE_MAXSIZE ROCKSDB_LIB_DIR ROCKSDB_STATIC
+# Tests are compiled by clippy, so that the lints need no second build. It optimises less, so no other target uses it.
+env test test-long: export RUSTC_WORKSPACE_WRAPPER := clippy-driver
+build install deb demo bench bench-full bench-far bench-space: export RUSTC_WORKSPACE_WRAPPER :=
+SETTINGS := CARGO_TARGET_DIR PATH CCACHE_MAXSIZE ROCKSDB_LIB_DIR ROCKSDB_STATIC RUSTC_WORKSPACE_WRAPPER
 SHELL := bash
 
 .DEFAULT_GOAL := help
@@ -22,6 +25,7 @@ PROGRAM := $(CARGO_TARGET_DIR)/release/tresor
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo; echo "  make demo takes DISK=path (your own image, in any format; the demo works on a copy) and KEEP=folder."
+	@echo "  make test-long takes ONLY=pattern: a regular expression for tests, or benches, docs, licences, deployment."
 	@echo "  make bench takes TOOLS=tresor,restic,borg ROUNDS=2 DISKS=folder. make bench-far takes DISK=path (a raw image)."
 
 env: ## print this file's settings for a shell, so that your own cargo commands reuse the same builds
@@ -55,17 +59,13 @@ demo: ## back up a real disk, change it, back it up again, restore it, and compa
 	cargo build --release --locked -p tresor
 	@scripts/demo.sh
 
-test: ## run all checks of CI: format, lints, tests, documentation and licences
+test: ## run the gate, as CI does: format, lints and the deterministic tests
 	@scripts/install-deps.sh build
 	@scripts/test.sh
 
-test-long: ## run the tests that take minutes each: real object stores, a guest that boots, and faults at random moments (as root)
-	@scripts/install-deps.sh build test machines
-	@scripts/real-stores.sh
-	cargo build --release --locked -p tresor
-	cargo build --workspace --bins --tests --locked
-	TRESOR_REQUIRE_MACHINES=1 cargo nextest run --workspace --locked --run-ignored only -E 'test(/(^|::)long_/)'
-	@git rev-parse HEAD >"$${XDG_CACHE_HOME:-$$HOME/.cache}/tresor/long-run" 2>/dev/null || true
+test-long: ## run all other checks, as root: real servers and guests, real time, new seeds, upgrades, deployment, documentation
+	@scripts/install-deps.sh build
+	@scripts/test.sh long "$$ONLY"
 
 fmt: ## format all code
 	cargo fmt --all

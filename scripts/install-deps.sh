@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what Tresor needs on Debian or Ubuntu, and only what is missing: where nothing is, no network is used.
 #
-#   scripts/install-deps.sh [build] [deb] [test] [machines] [demo] [bench]    (build when none is given)
+#   scripts/install-deps.sh [build] [deb] [test] [long] [machines] [demo] [bench]    (build when none is given)
 #
 # System packages by apt-get, with sudo when not root. cargo-nextest and cargo-deny, when missing, come as Python packages
 # with scripts/deploy-tools.sh, or are compiled where there is none for this machine.
@@ -104,11 +104,24 @@ accessibility_rules() {
     rm -r "$folder"
 }
 
+# What the gate needs.
 test_() {
     qemu
     command_from mke2fs e2fsprogs
     # A file system that can clone files.
     command_from mkfs.btrfs btrfs-progs
+    # The web console is tested with a browser that has no window.
+    have chromium || command_from chromium-headless-shell
+    command_from curl
+    # It writes the dashboards.
+    command_from python3
+    flush
+    have cargo-nextest || "$(dirname "$0")/deploy-tools.sh" 9>&- || say "no package of cargo-nextest fits this machine"
+    cargo_tool cargo-nextest
+}
+
+# What the long tier needs beside that, and beside machines.
+long() {
     command_from ip iproute2
     # Clients of others for what we serve.
     command_from nbdcopy libnbd-bin
@@ -117,18 +130,15 @@ test_() {
     command_from promtool prometheus
     # What the plugin for Proxmox VE reads answers with.
     path_from /usr/share/perl5/JSON.pm libjson-perl
-    # The web console is tested with a browser that has no window.
-    have chromium || command_from chromium-headless-shell
-    command_from curl
     flush
     # The object stores that the conformance suite talks to.
     "$(dirname "$0")/test-servers.sh" 9>&-
+    "$(dirname "$0")/real-stores.sh" 9>&-
     # What deploy/ is checked with. A platform that a linter is not made for does without: the check names what it skipped.
     "$(dirname "$0")/deploy-tools.sh" 9>&- || say "deploy/ will be checked in part only"
     accessibility_rules || say "the accessibility of the web console will not be tested"
     command_from dpkg-shlibdeps dpkg-dev
     flush
-    cargo_tool cargo-nextest
     cargo_tool cargo-deny
 }
 
@@ -208,7 +218,7 @@ bench() {
 [ $# -gt 0 ] || set -- build
 for group in "$@"; do
     case $group in
-        build | deb | machines | demo | bench) "$group" ;;
+        build | deb | long | machines | demo | bench) "$group" ;;
         test) test_ ;;
         *) sed -n '2,7p' "$0" | sed 's/^# \{0,1\}//' >&2; exit 2 ;;
     esac

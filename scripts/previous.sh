@@ -1,11 +1,8 @@
 #!/usr/bin/env bash
-# Builds the `tresor` of two earlier versions beside the target folder's `debug`. Tests let them make homes and clusters,
-# and go on with those:
+# Builds the `tresor` of earlier versions in the target folder. The long tier lets them make homes and clusters, and goes on with those:
 #
-#   first/tresor       the first release. Every later version goes on with whatever it has made
-#   previous/tresor    the version before this tree: the newest tag v* before it, or the first release while there is none
-#
-# A clone without that history builds nothing, and each test names what it skips.
+#   released/COMMIT/tresor      each release. Every later version goes on with whatever it has made
+#   released/previous/tresor    the version before this tree: the newest tag v* before it, or the newest release while there is none
 #
 #   scripts/previous.sh [--which]      (prints the version before this tree, and builds nothing)
 #
@@ -15,31 +12,30 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Counts as released: whatever it wrote is read by all later versions.
-first=f72e8c1533f12fd6f775c61c38b8da55e12a5bb2
+# The oldest first. tests/kit/src/released.rs names them, too.
+releases=(f72e8c1 ca403e05)
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 say() { echo "previous: $*" >&2; }
 
 # Not of HEAD: a tag that stands on this very tree is this version.
-previous=$(git describe --tags --match 'v*' --abbrev=0 HEAD^ 2>/dev/null || echo "$first")
+previous=$(git describe --tags --match 'v*' --abbrev=0 HEAD^ 2>/dev/null || echo "${releases[-1]}")
 if [ "${1:-}" = --which ]; then
     echo "$previous"
     exit 0
 fi
-clean() { rm -rf "$target"/{first,previous}/{source,target}; }
+clean() { rm -rf "$target"/released/*/{source,target}; }
 trap clean EXIT
 
 others() { find "$target/debug/$1" -mindepth 1 -maxdepth 1 ! -iname '*tresor*' -print0; }
 
 build() { # folder version
-    local place=$target/$1 name=$2 commit built
+    local place=$target/released/$1 name=$2 commit built
     if ! commit=$(git rev-parse --quiet --verify "$name^{commit}" 2>/dev/null); then
-        say "no commit $name in this clone: nothing is built"
-        rm -rf "$place"
-        return 0
+        say "this clone lacks commit $name; fetch its history with 'git fetch --unshallow'"
+        return 1
     fi
-    for built in "$place" "$target/previous" "$target/first"; do
+    for built in "$place" "$target"/released/*; do
         if [ -x "$built/tresor" ] && [ "$(cat "$built/commit" 2>/dev/null)" = "$commit" ]; then
             # Both may be one version, which is compiled once.
             [ "$built" = "$place" ] || { rm -rf "$place" && cp -al "$built" "$place"; }
@@ -65,12 +61,12 @@ build() { # folder version
     fi
     # With one small test, of the whole workspace: what tests want of other crates is what is compiled already. It runs in a
     # few tests, so nothing of it is optimised.
-    (cd "$place/source" && CARGO_TARGET_DIR=$place/target CARGO_INCREMENTAL=0 \
+    (cd "$place/source" && RUSTC_WORKSPACE_WRAPPER='' CARGO_TARGET_DIR=$place/target CARGO_INCREMENTAL=0 \
         cargo build --workspace --bin tresor --test tidy --config 'profile.dev.package.tresor-coordinator.opt-level=0')
     mv "$place/target/debug/tresor" "$place/tresor"
     clean
     echo "$commit" >"$place/commit"
 }
 
+for release in "${releases[@]}"; do build "$release" "$release"; done
 build previous "$previous"
-build first "$first"

@@ -1,10 +1,21 @@
 #!/usr/bin/env bash
-# Everything CI runs, one step after another; `make test` installs what a build needs and calls this. Stops at the first
-# step that fails. Every step uses the dev profile with the default features, so that nothing is compiled twice.
+# Runs a tier of tests, and stops at the first step that fails. The Makefile calls this; docs/testing.md describes the tiers.
+#
+#   scripts/test.sh                   the gate
+#   scripts/test.sh long [PATTERN]    the long tier, or its tests and checks whose names match a regular expression
 set -euo pipefail
 cd "$(dirname "$0")/.."
-[ "${CI:-}" != true ] || export NEXTEST_PROFILE=ci TRESOR_REQUIRE_SERVERS=1 TRESOR_REQUIRE_NAMESPACES=1 TRESOR_REQUIRE_DEVICES=1 \
-    TRESOR_REQUIRE_MACHINES=1 TRESOR_REQUIRE_BROWSER=1 TRESOR_REQUIRE_CLIENTS=1
+tier=${1:-gate} only=${2:-}
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/tresor
+if [ "${CI:-}" = true ] || [ "$tier" = long ]; then
+    # No test may skip itself.
+    export TRESOR_REQUIRE_SERVERS=1 TRESOR_REQUIRE_NAMESPACES=1 TRESOR_REQUIRE_DEVICES=1 TRESOR_REQUIRE_MACHINES=1 TRESOR_REQUIRE_BROWSER=1 \
+        TRESOR_REQUIRE_CLIENTS=1
+fi
+# Many tests wait: for a process, for a disk, for each other.
+export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 3))}
+work=$(mktemp -d)
+trap 'wait; rm -rf "$work"' EXIT
 
 timings=()
 step() { # title command...
@@ -15,41 +26,95 @@ step() { # title command...
     timings+=("$title $((SECONDS - start))s")
 }
 
-# What tests are run with is downloaded while the compiler works.
-tools=$(mktemp)
-{
-    scripts/install-deps.sh test
-    # A real libvirt with a real guest takes minutes to install, so only CI does that. Elsewhere its story is skipped by name.
-    [ "${CI:-}" != true ] || scripts/install-deps.sh machines
-} >"$tools" 2>&1 &
-installing=$!
-deployment=$(mktemp)
-trap 'wait; rm -f "$tools" "$deployment"' EXIT
-# Waits for what was begun beside other steps, and shows what it said.
-ended() { # process its-output
+# The tools of the tests are installed while the compiler works.
+install() { # group...
+    scripts/install-deps.sh "$@" >"$work/tools" 2>&1 &
+    installing=$!
+}
+installed() {
     local code=0
-    wait "$1" || code=$?
-    cat "$2"
+    wait "$installing" || code=$?
+    cat "$work/tools"
     return "$code"
 }
 
-step format cargo fmt --all -- --check
-step lints cargo clippy --workspace --all-targets --locked -- -D warnings
-step docs env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
-# The binaries first: stories in tests/ start the real `tresor`, and one of them the version before it. With the tests,
-# because binaries alone want other features of many crates, and all would be compiled twice.
-step build cargo build --workspace --bins --tests --locked
-step previous scripts/previous.sh
-step tools ended "$installing" "$tools"
-# Many tests wait: for a lease to end, for a disk, for each other.
-export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 3))}
-# These checks wait as well, and have machines of their own.
-scripts/check-deploy.sh >"$deployment" 2>&1 &
-deploying=$!
-step tests cargo nextest run --workspace --locked
-step deployment ended "$deploying" "$deployment"
-step licences cargo deny --offline --log-level error check bans licenses sources
+# The compiler of our crates is clippy (RUSTC_WORKSPACE_WRAPPER), so one build gives programs and lints. Cargo repeats the warnings of fresh crates.
+linted() { # command...
+    "$@" 2>&1 | tee "$work/build" || return 1
+    ! grep -q '^warning' "$work/build" || { echo 'a warning fails the build'; return 1; }
+}
 
+tests() { # profile argument...
+    local report=target/nextest/$1/junit.xml code=0
+    rm -f "$report"
+    cargo nextest run --workspace --locked --profile "$@" || code=$?
+    if [ -e "$report" ]; then
+        printf '\nThe 30 slowest tests:\n'
+        sed -n 's/^ *<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([0-9]*\.[0-9]\).*/\3 \2 \1/p' "$report" | LC_ALL=C sort -rn |
+            awk 'NR <= 30 { printf "%7s s  %s %s\n", $1, $2, $3 }'
+    fi
+    return "$code"
+}
+
+# Every command names the whole workspace and the default features, so that nothing is compiled twice.
+gate() {
+    # These targets leave out the programs of the benchmarks.
+    local targets=(--lib --test '*')
+    unset TEST_TIER TEST_SEED PROPTEST_RNG_SEED
+    install test
+    step format cargo fmt --all -- --check
+    step 'build and lints' linted cargo test --no-run --workspace --locked --color never "${targets[@]}"
+    step tools installed
+    step tests tests default "${targets[@]}"
+}
+
+long() {
+    [ "$(id -u)" = 0 ] || { echo 'the long tier needs root: it mounts file systems and starts guests' >&2; exit 1; }
+    local commit='' checks=0
+    [ -n "$(git status --porcelain)" ] || commit=$(git rev-parse HEAD)
+    export TEST_TIER=long TEST_SEED=${TEST_SEED:-$(date +%s)}
+    export PROPTEST_RNG_SEED=$TEST_SEED
+    echo "replay with TEST_SEED=$TEST_SEED"
+    check() { # title command...
+        [[ $1 =~ $only ]] || return 0
+        checks=$((checks + 1))
+        step "$@"
+    }
+
+    install test long machines
+    step 'build and lints' linted cargo build --workspace --bins --tests --locked --color never
+    step tools installed
+    check benches linted cargo build --workspace --bench '*' --locked --color never
+    check docs env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
+    check licences cargo deny --offline --log-level error check bans licenses sources
+    check deployment scripts/check-deploy.sh "${CARGO_TARGET_DIR:-target}/debug/tresor"
+    local pattern=${only//\//\\/}
+    local filter="test(/${pattern:-.}/)"
+    cargo nextest list --workspace --locked --profile long --cargo-quiet --message-format oneline -E "$filter" >"$work/chosen"
+    if [ -s "$work/chosen" ]; then
+        step releases scripts/previous.sh
+        # One test measures the program as people run it.
+        if grep -q 'console::large::' "$work/chosen"; then
+            step 'release build' env -u RUSTC_WORKSPACE_WRAPPER cargo build --release --locked -p tresor
+        fi
+        step tests tests long -E "$filter"
+    elif [ "$checks" = 0 ]; then
+        echo "no test and no check matches $only" >&2
+        exit 1
+    fi
+
+    [ -z "$only" ] || return 0
+    if [ -n "$commit" ] && [ "$commit" = "$(git rev-parse HEAD)" ] && [ -z "$(git status --porcelain)" ]; then
+        echo "$commit" >"$cache/long-run"
+    else
+        echo "the tree was not one commit during this run, so $cache/long-run stays as it is"
+    fi
+}
+
+case $tier in
+    gate | long) "$tier" ;;
+    *) sed -n '2,5p' "$0" | sed 's/^# \{0,1\}//' >&2; exit 2 ;;
+esac
 printf '\nall passed in %ds:' "$SECONDS"
 printf ' %s,' "${timings[@]}" | sed 's/,$//'
 echo

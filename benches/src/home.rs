@@ -18,7 +18,7 @@ use crate::workload::count_files;
 const BEGINS: Duration = Duration::from_secs(60);
 const WORKS: &str = "the node of home";
 /// A library that shows the program a later time.
-const CLOCK: &str = include_str!("../../cli/tests/clock.c");
+const CLOCK: &str = include_str!("../../cli/tests/common/clock.c");
 const LEVEL: &str = "TRESOR_COMPRESSION_LEVEL";
 const DAY_SECONDS: u64 = 24 * 3600;
 

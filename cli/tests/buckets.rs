@@ -255,7 +255,7 @@ fn a_full_bucket_is_freed(server: &Server, limit: impl FnOnce()) {
 }
 
 #[test]
-fn nothing_is_called_freed_while_its_versions_stay() {
+fn long_nothing_is_called_freed_while_its_versions_stay() {
     let Some(server) = Server::moto() else { return };
     let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
     server.curl(
@@ -266,7 +266,7 @@ fn nothing_is_called_freed_while_its_versions_stay() {
 }
 
 #[test]
-fn no_backup_relies_on_an_archived_pack_and_the_verdict_names_the_older_point() {
+fn long_no_backup_relies_on_an_archived_pack_and_the_verdict_names_the_older_point() {
     let Some(server) = Server::moto() else { return };
     let site = &server.site;
     site.json(&CREATE);
@@ -295,13 +295,11 @@ fn no_backup_relies_on_an_archived_pack_and_the_verdict_names_the_older_point() 
 }
 
 #[test]
-#[ignore = "needs real servers: make test-long"]
 fn long_a_vault_lives_on_minio() {
     life(&Server::minio());
 }
 
 #[test]
-#[ignore = "needs real servers: make test-long"]
 fn long_minio_keeps_versions() {
     let server = Server::minio();
     server.mc("version enable m/vaults");
@@ -310,14 +308,12 @@ fn long_minio_keeps_versions() {
 }
 
 #[test]
-#[ignore = "needs real servers: make test-long"]
 fn long_minio_is_freed_above_its_quota() {
     let server = Server::minio();
     a_full_bucket_is_freed(&server, || drop(server.mc("quota set m/vaults --size 15MiB")));
 }
 
 #[test]
-#[ignore = "needs real servers: make test-long"]
 fn long_an_expiry_rule_of_minio_is_noticed_and_costs_no_last_copy() {
     let server = Server::minio();
     let site = &server.site;
@@ -346,7 +342,6 @@ fn long_an_expiry_rule_of_minio_is_noticed_and_costs_no_last_copy() {
 }
 
 #[test]
-#[ignore = "needs real servers: make test-long"]
 fn long_a_vault_lives_on_seaweedfs() {
     let site = Site::new();
     let keys = format!(r#"[{{"accessKey":"{ID}","secretKey":"{SECRET}"}}]"#);
@@ -395,13 +390,11 @@ fn garage_does(server: &Server, line: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs real servers: make test-long"]
 fn long_a_vault_lives_on_garage() {
     life(&garage());
 }
 
 #[test]
-#[ignore = "needs real servers: make test-long"]
 fn long_garage_is_freed_above_its_quota() {
     let server = garage();
     a_full_bucket_is_freed(&server, || {
@@ -410,7 +403,6 @@ fn long_garage_is_freed_above_its_quota() {
 }
 
 #[test]
-#[ignore = "needs real servers: make test-long"]
 fn long_a_vault_lives_behind_rclone() {
     let (site, [port]) = (Site::new(), ports());
     std::fs::create_dir_all(site.path("data/vaults")).unwrap();

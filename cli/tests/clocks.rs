@@ -1,15 +1,11 @@
 //! Homes that rest for months, and whose clocks are wrong: what dates their points have, and what is removed.
 
-use std::process::Command;
-
 use jiff::{Timestamp, ToSpan as _};
 
 use crate::common::node::{Node, until};
-use crate::common::{Ran, Site, first_release_or_skipped, noise, program};
+use crate::common::{Ran, Site, noise, program};
 use serde_json::Value;
-
-/// A library that is loaded before the program's own, and shows it a later time.
-const LIBRARY: &str = include_str!("clock.c");
+use tresor_testkit::released::FIRST;
 
 /// A machine whose clock shows what a test wants.
 struct Machine {
@@ -21,12 +17,7 @@ struct Machine {
 impl Machine {
     fn new() -> Self {
         let site = Site::new();
-        let source = site.file("clock.c", LIBRARY);
-        let library = site.text("clock.so");
-        let compiled = Command::new("cc")
-            .args(["-shared", "-fPIC", "-o", &library, &source, "-ldl"])
-            .status();
-        assert!(compiled.unwrap().success());
+        let library = site.clock_library();
         Self {
             site,
             library,
@@ -93,7 +84,7 @@ impl Machine {
     fn serve_until(&self, day: i64, has_expired: impl FnMut() -> bool) {
         let seconds = (day * 24 * 3600).to_string();
         let node = Node::start_in(&self.site, &self.on(&seconds));
-        std::thread::sleep(std::time::Duration::from_secs(4));
+        tresor_testkit::wait::observe_blocking(std::time::Duration::from_secs(4));
         until("it has expired", has_expired);
         node.stop();
     }
@@ -140,7 +131,7 @@ fn a_command_with_the_clock_a_year_ahead_changes_no_later_date() {
 }
 
 #[test]
-fn what_was_removed_goes_only_when_a_second_command_finds_that_its_time_is_over() {
+fn long_what_was_removed_goes_only_when_a_second_command_finds_that_its_time_is_over() {
     let machine = Machine::new();
     let first = machine.back_up(0);
     machine.back_up(1);
@@ -158,7 +149,7 @@ fn what_was_removed_goes_only_when_a_second_command_finds_that_its_time_is_over(
 }
 
 #[test]
-fn what_is_kept_until_a_day_outlives_a_command_that_shows_a_later_one() {
+fn long_what_is_kept_until_a_day_outlives_a_command_that_shows_a_later_one() {
     let machine = Machine::new();
     let last_day = (machine.began + (30 * 24).hours()).to_string();
     let image = machine.site.file("web.img", noise(0, 300_000));
@@ -177,10 +168,8 @@ fn what_is_kept_until_a_day_outlives_a_command_that_shows_a_later_one() {
 }
 
 #[test]
-fn points_that_the_first_release_dated_wrongly_get_the_dates_of_their_manifests() {
-    let Some(first) = first_release_or_skipped("dates after an upgrade") else {
-        return;
-    };
+fn long_points_that_the_first_release_dated_wrongly_get_the_dates_of_their_manifests() {
+    let first = FIRST.program();
     // A home that rested, and one whose second command had a clock that was a year ahead.
     for (clocks, days) in [([0, 31, 62, 93], [0, 31, 62, 93]), ([0, 366, 2, 3], [0, 1, 2, 3])] {
         let mut machine = Machine::new();

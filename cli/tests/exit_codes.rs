@@ -148,7 +148,7 @@ fn a_passphrase_file_opens_its_vault_however_it_was_saved() {
 }
 
 #[test]
-fn a_home_that_another_process_writes_ends_with_6_and_can_be_read() {
+fn long_a_home_that_another_process_writes_ends_with_6_and_can_be_read() {
     let site = Site::new();
     let image = site.file("web.img", noise(3, 50_000));
     site.json(&["backup", &image]);
@@ -304,12 +304,10 @@ fn a_store_whose_disk_is_not_mounted_ends_with_4_with_and_without_its_folder() {
 #[test]
 fn a_store_that_does_not_answer_ends_with_7() {
     let site = Site::new();
-    // A port where nobody listens: bound and let go.
-    let port = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port();
+    // This socket keeps the port, and refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let port = socket.local_addr().unwrap().port();
     let endpoint = format!("http://127.0.0.1:{port}");
     let secret = site.file("home/secret", "hunter2hunter2");
     let table = format!(

@@ -1,7 +1,10 @@
-//! Vaults that earlier programs made.
+//! Vaults and logs that earlier programs made.
 
 use std::path::Path;
 use std::process::Command;
+
+use serde_json::json;
+use tresor_testkit::released::{FIRST, Release, SECOND};
 
 use crate::common::Site;
 
@@ -85,4 +88,73 @@ fn a_vault_of_version_1_is_taken_over_verified_and_goes_on() {
     assert_eq!(again["bytes_new"], 0, "{again}");
     let clone = site.json(&["backup", &path, "--item", "clone"]);
     assert_eq!(clone["bytes_new"], 0, "{clone}");
+}
+
+/// Opens what `tests/released/record-stored.sh` had a release make.
+fn open_stored(release: Release, stores: &[&str]) {
+    let site = Site::new();
+    // Git keeps no modes, and key files must be private.
+    let script = r#"cp -r "$0" "$1" && chmod -R go= "$1""#;
+    let mut copy = Command::new("sh");
+    let copied = copy
+        .args(["-c", script])
+        .args([release.path("stored"), site.path("stored")])
+        .status();
+    assert!(copied.unwrap().success());
+    let listed = release.read("stored/points.txt");
+    let points: Vec<(&str, &str)> = listed.lines().map(|line| line.split_once(' ').unwrap()).collect();
+    assert!(points.len() >= 6, "{listed}");
+
+    // Each store alone restores every point.
+    let kit = ["--recovery-kit", "stored/kit.txt"];
+    for store in stores {
+        let url = site.url(&format!("stored/{store}"));
+        let verified = site.json(&[&["vault", "verify", "--level", "all", "--store", &url][..], &kit].concat());
+        assert_eq!(verified["findings"], json!([]), "{verified}");
+        for (point, sha256) in &points {
+            let restore = ["restore", point, "--to", "back.img", "--overwrite", "--store", &url];
+            site.json(&[&restore[..], &kit].concat());
+            let sum = Command::new("sha256sum").arg(site.path("back.img")).output().unwrap();
+            assert!(sum.stdout.starts_with(sha256.as_bytes()), "{point} of {store}");
+        }
+    }
+
+    // The log's folder and the backup of its state have all points.
+    let recover = ["recover", "stored/coordinator", "--accept-loss", "--data", "recovered"];
+    let key = "stored/coordinator/cluster.key";
+    let restore = [
+        "restore",
+        "stored/cluster-backup",
+        "--cluster-key",
+        key,
+        "--yes",
+        "--data",
+        "restored",
+    ];
+    for verb in [&recover[..], &restore] {
+        let founded = site.json(&[&["cluster"], verb, &["--address", "localhost:7420"]].concat());
+        let counts = json!([founded["items"], founded["points"], founded["is_whole"]]);
+        assert_eq!(counts, json!([1, points.len(), true]), "{founded}");
+    }
+
+    // This version takes the vault over, and finds its data.
+    let url = site.url("stored/store");
+    site.json(&[&["vault", "take-over", "main", "--store", &url][..], &kit].concat());
+    assert_eq!(
+        site.json(&["point", "list"])["points"].as_array().unwrap().len(),
+        points.len()
+    );
+    let again = site.json(&["backup", "back.img", "--item", "clone"]);
+    assert_eq!(again["bytes_new"], 0, "{again}");
+}
+
+#[test]
+fn the_stored_vault_and_log_of_the_first_release_open_whole() {
+    open_stored(FIRST, &["store"]);
+}
+
+#[test]
+fn the_stored_vault_and_log_of_the_second_release_open_whole() {
+    assert!(SECOND.path("stored/store/moved").is_dir(), "the vault was swept");
+    open_stored(SECOND, &["store", "second-store"]);
 }

@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
+use tresor_testkit::released::FIRST;
+
 use crate::common::node::{Node, comes_back};
-use crate::common::{Site, first_release_or_skipped, noise, program};
+use crate::common::{Site, noise, program};
 
 /// Runs `qemu-img` beside the home.
 pub(crate) fn qemu_img(site: &Site, arguments: &[&str]) {
@@ -70,10 +72,8 @@ fn an_image_under_another_name_is_asked_about_until_somebody_says_what_it_is() {
 }
 
 #[test]
-fn a_disk_that_the_first_release_stored_as_a_raw_one_stays_one() {
-    let Some(first) = first_release_or_skipped("a raw disk after an upgrade") else {
-        return;
-    };
+fn long_a_disk_that_the_first_release_stored_as_a_raw_one_stays_one() {
+    let first = FIRST.program();
     let mut site = Site::new();
     snapshot(&site);
     site.program = first;

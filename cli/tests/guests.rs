@@ -106,7 +106,7 @@ fn host(site: &Site) -> Child {
 }
 
 #[test]
-fn a_guest_whose_host_is_killed_goes_on_as_the_node() {
+fn long_a_guest_whose_host_is_killed_goes_on_as_the_node() {
     for wait in [0, 400, 1500] {
         let site = Site::new();
         let small = site.file("small.img", noise(1, 50_000));
@@ -128,7 +128,7 @@ fn a_guest_whose_host_is_killed_goes_on_as_the_node() {
 }
 
 #[test]
-fn a_guest_restores_on_when_its_host_is_interrupted() {
+fn long_a_guest_restores_on_when_its_host_is_interrupted() {
     let site = Site::new();
     let bytes = noise(1, 96 << 20);
     let image = site.file("web.img", &bytes);
@@ -152,16 +152,12 @@ fn a_guest_of_a_command_hears_at_once_of_an_attempt_that_nobody_will_repeat() {
     site.json(&["vault", "create", "second"]);
     let host = host(&site);
     std::fs::rename(site.path("home/stores/second/vault.pb"), site.path("away")).unwrap();
-    let began = Instant::now();
+    let wait = tresor_testkit::wait::Wait::within(Duration::from_secs(25));
     let failed = site.run(&["--json", "--vault", "second", "backup", &image]);
     assert_ne!(failed.code, 0, "{failed}");
     assert!(failed.stderr.contains("is not tried again"), "{failed}");
     // An attempt that failed so is repeated half a minute later, where anybody repeats it.
-    assert!(
-        began.elapsed() < Duration::from_secs(25),
-        "{:?}: {failed}",
-        began.elapsed()
-    );
+    wait.check(&failed);
     let made = ended(host);
     assert_eq!(made.code, 0, "its own backup goes on: {made}");
 }
@@ -203,7 +199,7 @@ fn a_vault_whose_store_is_away_holds_up_no_other() {
 }
 
 #[test]
-fn a_node_that_is_served_has_a_vault_as_soon_as_its_store_is_back() {
+fn long_a_node_that_is_served_has_a_vault_as_soon_as_its_store_is_back() {
     let site = Site::new();
     let image = site.file("web.img", disk(1));
     site.json(&["backup", &image]);

@@ -76,18 +76,18 @@ fn the_log_of_an_attempt_that_failed_names_the_cause_and_outlives_the_node() {
     std::fs::rename(&away, &store).unwrap();
     let before = log(&site, job);
     let attempts = before["attempts"].as_array().unwrap();
-    let last = attempts.last().unwrap();
+    let first = &attempts[0];
     assert!(
-        last["failure"].as_str().unwrap().contains("the folder does not exist"),
-        "{last}"
+        first["failure"].as_str().unwrap().contains("the folder does not exist"),
+        "{first}"
     );
-    let texts = texts(last);
+    let texts = texts(first);
     let cause = texts.iter().find(|text| text.starts_with("attempt failed"));
     assert!(
         cause.is_some_and(|text| text.contains("the folder does not exist")),
         "{texts:?}"
     );
-    assert!(last["summary"].to_string().contains("ended: "), "{last}");
+    assert!(first["summary"].to_string().contains("ended: "), "{first}");
     node.stop();
     // From the disk.
     let node = Node::start(&site);

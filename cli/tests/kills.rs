@@ -232,12 +232,17 @@ fn an_unchanged_backup_waits_for_the_disk_a_bounded_number_of_times() {
 }
 
 #[test]
-fn kill_a_backup_before_each_call_first_part() {
+fn kill_a_backup_before_every_eighth_call() {
+    kill_backups(0, 8);
+}
+
+#[test]
+fn long_kill_a_backup_before_each_call_first_part() {
     kill_backups(0, 2);
 }
 
 #[test]
-fn kill_a_backup_before_each_call_second_part() {
+fn long_kill_a_backup_before_each_call_second_part() {
     kill_backups(1, 2);
 }
 
@@ -273,27 +278,27 @@ fn kill_creations(part: usize, of: usize) {
 }
 
 #[test]
-fn kill_the_creation_of_a_vault_before_each_call_first_part() {
+fn long_kill_the_creation_of_a_vault_before_each_call_first_part() {
     kill_creations(0, 4);
 }
 
 #[test]
-fn kill_the_creation_of_a_vault_before_each_call_second_part() {
+fn long_kill_the_creation_of_a_vault_before_each_call_second_part() {
     kill_creations(1, 4);
 }
 
 #[test]
-fn kill_the_creation_of_a_vault_before_each_call_third_part() {
+fn long_kill_the_creation_of_a_vault_before_each_call_third_part() {
     kill_creations(2, 4);
 }
 
 #[test]
-fn kill_the_creation_of_a_vault_before_each_call_fourth_part() {
+fn long_kill_the_creation_of_a_vault_before_each_call_fourth_part() {
     kill_creations(3, 4);
 }
 
 #[test]
-fn kill_the_removal_of_a_point_before_each_call() {
+fn long_kill_the_removal_of_a_point_before_each_call() {
     let _alone = alone();
     let stage = Stage::new();
     stage.make_vault();
@@ -312,7 +317,7 @@ fn kill_the_removal_of_a_point_before_each_call() {
 }
 
 #[test]
-fn kill_the_creation_of_a_vault_with_a_passphrase_before_every_sixth_call() {
+fn long_kill_the_creation_of_a_vault_with_a_passphrase_before_every_sixth_call() {
     let _alone = alone();
     let stage = Stage::new();
     let store = format!("file://{}", stage.site.text("state/store"));
@@ -340,7 +345,7 @@ fn kill_the_creation_of_a_vault_with_a_passphrase_before_every_sixth_call() {
 
 /// It makes the node and the vault, too.
 #[test]
-fn kill_the_first_backup_of_a_home_before_every_eighth_call() {
+fn long_kill_the_first_backup_of_a_home_before_every_eighth_call() {
     let _alone = alone();
     let stage = Stage::new();
     let one = stage.site.text("one.raw");
@@ -355,7 +360,7 @@ fn kill_the_first_backup_of_a_home_before_every_eighth_call() {
 
 /// The same command finishes it, and the place and the name are free again.
 #[test]
-fn kill_the_deletion_of_a_vault_before_every_third_call() {
+fn long_kill_the_deletion_of_a_vault_before_every_third_call() {
     let _alone = alone();
     let stage = Stage::new();
     stage.make_vault();
@@ -376,7 +381,7 @@ fn kill_the_deletion_of_a_vault_before_every_third_call() {
 
 /// The same command finishes it, and every point is there.
 #[test]
-fn kill_the_taking_over_of_a_vault_before_every_third_call() {
+fn long_kill_the_taking_over_of_a_vault_before_every_third_call() {
     let _alone = alone();
     let stage = Stage::new();
     stage.make_vault();
@@ -397,7 +402,7 @@ fn kill_the_taking_over_of_a_vault_before_every_third_call() {
 
 /// The vault opens with the old or the new key file at every moment, and the next command finds the right one.
 #[test]
-fn kill_the_change_of_the_homes_key_before_every_third_call() {
+fn long_kill_the_change_of_the_homes_key_before_every_third_call() {
     let _alone = alone();
     let stage = Stage::new();
     stage.make_vault();
@@ -414,7 +419,7 @@ fn kill_the_change_of_the_homes_key_before_every_third_call() {
 
 /// Between any two writes the disk is old, or new, or says that it is unfinished: then it cannot boot, no backup takes it, and the same command completes it.
 #[test]
-fn kill_a_restore_in_place_before_each_write() {
+fn long_kill_a_restore_in_place_before_each_write() {
     let _alone = alone();
     let stage = Stage::new();
     stage.make_vault();
@@ -530,16 +535,21 @@ fn kill_cycles(part: usize, of: usize) {
 }
 
 #[test]
-fn kill_a_cycle_before_each_put_and_delete_first_part() {
+fn kill_a_cycle_before_every_sixth_put_or_delete() {
+    kill_cycles(0, 6);
+}
+
+#[test]
+fn long_kill_a_cycle_before_each_put_and_delete_first_part() {
     kill_cycles(0, 3);
 }
 
 #[test]
-fn kill_a_cycle_before_each_put_and_delete_second_part() {
+fn long_kill_a_cycle_before_each_put_and_delete_second_part() {
     kill_cycles(1, 3);
 }
 
 #[test]
-fn kill_a_cycle_before_each_put_and_delete_third_part() {
+fn long_kill_a_cycle_before_each_put_and_delete_third_part() {
     kill_cycles(2, 3);
 }

@@ -399,13 +399,17 @@ fn play(seed: u64) -> usize {
 
 #[test]
 fn whatever_happens_to_the_stores_one_whole_copy_stays_or_the_user_is_told() {
-    assert!((1..=6).map(play).sum::<usize>() > 0, "no store ever left");
+    assert!(
+        (1..=if tresor_testkit::tier::is_long() { 6 } else { 2 })
+            .map(play)
+            .sum::<usize>()
+            > 0,
+        "no store ever left"
+    );
 }
 
 #[test]
-#[ignore = "takes minutes: make test-long"]
 fn long_one_whole_copy_stays_with_new_seeds() {
-    let named = std::env::var("TRESOR_SEED").ok().map(|seed| seed.parse().unwrap());
-    let first = named.unwrap_or_else(|| jiff::Timestamp::now().as_second().unsigned_abs());
+    let first = tresor_testkit::random::seed(7);
     assert!((first..first + 60).map(play).sum::<usize>() > 0, "no store ever left");
 }

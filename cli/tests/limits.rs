@@ -15,7 +15,7 @@ fn assert_slow(made: &Value) {
 }
 
 #[test]
-fn a_command_keeps_to_its_own_limits_whether_a_job_does_the_work_or_not() {
+fn long_a_command_keeps_to_its_own_limits_whether_a_job_does_the_work_or_not() {
     for has_key_file in [true, false] {
         let site = Site::new();
         let bytes = noise(1, BYTES);
@@ -42,7 +42,7 @@ fn a_command_keeps_to_its_own_limits_whether_a_job_does_the_work_or_not() {
 }
 
 #[test]
-fn a_restore_that_is_no_job_keeps_to_the_limits_of_the_node() {
+fn long_a_restore_that_is_no_job_keeps_to_the_limits_of_the_node() {
     let site = Site::new();
     let images = [1, 2].map(|seed| site.file(&format!("vd{seed}.img"), noise(seed, BYTES / 2)));
     site.json(&["backup", &images[0], &images[1], "--item", "web"]);

@@ -104,7 +104,7 @@ fn test(site: &Site, channel: &str) -> Ran {
 }
 
 #[test]
-fn mail_goes_over_tls_and_with_a_password_and_not_at_all_where_either_is_wrong() {
+fn long_mail_goes_over_tls_and_with_a_password_and_not_at_all_where_either_is_wrong() {
     let Some(python) = python() else { return };
     let site = Site::new();
     let certificates = certificates(&site);

@@ -1,7 +1,7 @@
 //! A home with a node: the process that serves it, commands that are it for a moment, and what becomes of jobs when either ends.
 
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::common::node::{Node, claims, comes_back, jobs, points, signal, until, without_node};
 use crate::common::{Ran, Site, disk, files, noise};
@@ -84,23 +84,26 @@ fn schedules_run_while_the_node_does_and_commands_begin_nothing_by_themselves() 
     assert!(made.stderr.contains("this home now has a node"), "{made}");
     site.json(&["item", "protect", "web", &image, "--policy", "quick"]);
     assert!(points(&site).is_empty(), "protecting makes no point");
-    std::thread::sleep(Duration::from_secs(31));
+    let library = site.clock_library();
+    let later = [("LD_PRELOAD", library.as_str()), ("TEST_CLOCK_AHEAD", "31")];
     // A command that does make points, so that what is due would be begun if it were looked at.
     let other = site.file("other.img", noise(2, 64 << 20));
-    site.json(&["backup", &other]);
+    let made = site.command(&["backup", &other]).envs(later).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
     let items: Vec<Value> = points(&site).iter().map(|point| point["item"].clone()).collect();
     assert_eq!(items, ["other"], "the schedule of web is due, and nobody asked for it");
-    let node = Node::start(&site);
+    let node = Node::start_in(&site, &later);
     until("the schedule made a point", || {
         points(&site).iter().any(|point| point["item"] == "web")
     });
-    let job = jobs(&site).into_iter().find(|job| job["item"] == "web").unwrap();
-    assert_eq!(job["state"], "done", "{job}");
+    // The next occurrence may have a job already.
+    let first = jobs(&site).into_iter().rfind(|job| job["item"] == "web").unwrap();
+    assert_eq!(first["state"], "done", "{first}");
     node.stop();
 }
 
 #[test]
-fn a_backup_that_is_interrupted_is_cancelled_and_the_next_one_uses_what_it_stored() {
+fn long_a_backup_that_is_interrupted_is_cancelled_and_the_next_one_uses_what_it_stored() {
     let site = Site::new();
     let bytes = noise(1, 192 << 20);
     let image = site.file("web.img", &bytes);
@@ -126,7 +129,7 @@ fn a_backup_that_is_interrupted_is_cancelled_and_the_next_one_uses_what_it_store
 }
 
 #[test]
-fn a_command_that_is_killed_leaves_its_job_to_the_next_one_and_one_point_comes_of_it() {
+fn long_a_command_that_is_killed_leaves_its_job_to_the_next_one_and_one_point_comes_of_it() {
     let site = Site::new();
     let bytes = noise(1, 192 << 20);
     let image = site.file("web.img", &bytes);
@@ -162,10 +165,10 @@ fn an_attempt_that_fails_is_told_at_once_where_nobody_would_try_again() {
     site.json(&["backup", &image]);
     Node::start(&site).stop();
     std::fs::rename(site.path("home/stores/main/vault.pb"), site.path("away")).unwrap();
-    let began = Instant::now();
+    let wait = tresor_testkit::wait::Wait::within(Duration::from_secs(60));
     let failed = site.run(&["--json", "backup", &image]);
     assert_ne!(failed.code, 0, "{failed}");
-    assert!(began.elapsed() < Duration::from_secs(60), "{failed}");
+    wait.check(&failed);
     std::fs::rename(site.path("away"), site.path("home/stores/main/vault.pb")).unwrap();
     assert!(
         jobs(&site).iter().all(|job| job["state"] != "queued"),

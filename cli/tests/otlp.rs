@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::common::node::until;
 use crate::common::{Site, disk};
@@ -107,7 +107,7 @@ fn attribute(span: &Span, key: &str) -> Option<String> {
 }
 
 #[test]
-fn spans_of_a_backup_hang_together_from_the_command_to_the_store() {
+fn long_spans_of_a_backup_hang_together_from_the_command_to_the_store() {
     let collector = Collector::start();
     let site = Site::new();
     let image = site.file("web.img", disk(1));
@@ -175,12 +175,14 @@ fn spans_of_a_backup_hang_together_from_the_command_to_the_store() {
 fn a_collector_that_is_away_costs_a_line() {
     let site = Site::new();
     let image = site.file("web.img", disk(1));
-    // A port that nobody listens at: taken, and given back.
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let began = Instant::now();
+    // This socket keeps the port, and refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let port = socket.local_addr().unwrap().port();
+    let wait = tresor_testkit::wait::Wait::within(Duration::from_secs(60));
     let ran = site.run(&["--otlp", &format!("http://127.0.0.1:{port}"), "backup", &image]);
     assert_eq!(ran.code, 0, "{ran}");
-    assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
+    wait.check(&ran);
     assert_eq!(ran.stderr.matches("so they are lost").count(), 1, "{ran}");
     let wrong = site.run(&["--otlp", "otel:4318", "status"]);
     assert_eq!(wrong.code, 2, "{wrong}");

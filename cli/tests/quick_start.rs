@@ -147,7 +147,7 @@ fn on_several_machines(page: &str, site: &Site, adapt: impl Fn(String) -> String
 }
 
 #[test]
-fn three_coordinators_and_a_worker_make_a_cluster() {
+fn long_three_coordinators_and_a_worker_make_a_cluster() {
     let site = Site::new();
     let ran = on_several_machines(QUICK_START, &site, |lines| lines);
     assert_eq!(ran.code, 0, "{ran}");
@@ -158,7 +158,7 @@ fn three_coordinators_and_a_worker_make_a_cluster() {
 }
 
 #[test]
-fn the_cluster_of_the_readme_backs_a_disk_up() {
+fn long_the_cluster_of_the_readme_backs_a_disk_up() {
     let site = Site::new();
     let ran = on_several_machines(README, &site, |lines| {
         // What a person reads and types, and places that are elsewhere.

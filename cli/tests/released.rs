@@ -1,18 +1,19 @@
-//! What the first release answered to programs, this version answers, too: the same fields of JSON, with values of the same types, and the same exit codes.
-//! This version also takes the settings of the first release.
+//! What a release answered to programs, this version answers, too: the same fields of JSON, with values of the same types, and the same exit codes.
+//! This version also takes the settings of each release, and has the routes of its console's API.
 //!
-//! `tests/released` says what was released. Its two files of answers are transcripts: each command, how it ended, and the fields of each object in its answer.
-//! `TRESOR_RECORD_RELEASED=1 cargo nextest run -p tresor released::` writes them anew, with the program that `scripts/previous.sh` builds.
+//! `tests/released` says what was released. Its files of answers are transcripts: each command, how it ended, and the fields of each object in its answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use serde_json::{Map, Value};
+use tresor_testkit::released::{FIRST, RELEASES, Release, SECOND};
+use tresor_testkit::wait::Wait;
 
 use crate::common::node::{Node, jobs, until};
-use crate::common::{Ran, Site, first_release_or_skipped, noise};
+use crate::common::{Ran, Site, noise};
 
 /// Fields whose values are words that scripts compare with others.
 const WORDS: [&str; 15] = [
@@ -138,7 +139,9 @@ fn lost(released: &Fields, now: &Fields) -> Vec<String> {
             let types: BTreeSet<&str> = before.iter().filter(has_value).map(|kind| type_of(kind)).collect();
             // Any text may follow where no word was promised: a node did not know the profile of vaults that it had not made.
             let is_there = |kind: &String| after.contains(kind) || after.iter().any(|now| type_of(now) == kind);
-            let is_kept = before.iter().filter(has_value).all(is_there);
+            // Which of several values a store's row has depends on the node's own jobs, so only their types count.
+            let varies = path == "stores" && before.len() > 1;
+            let is_kept = varies || before.iter().filter(has_value).all(is_there);
             // A field that had no value in the released answer may have any now.
             let is_same = types.is_empty() || after.iter().filter(has_value).all(|kind| types.contains(type_of(kind)));
             if !is_kept || !is_same {
@@ -181,16 +184,9 @@ fn keep(value: &Value, kept: &mut BTreeMap<String, String>) {
     }
 }
 
-/// Where a file of the first release is.
-fn released(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../tests/released")
-        .join(file)
-}
-
 /// Types all commands of a transcript, and compares the answers with those in it. `{NAME}` in a command is one of `places`, or a field of an answer before it.
-fn play(site: &Site, file: &str, places: &[(&str, String)]) {
-    let file = released(file);
+fn play(site: &Site, release: Release, file: &str, places: &[(&str, String)]) {
+    let file = release.path(file);
     let transcript = std::fs::read_to_string(&file).unwrap();
     let mut kept: BTreeMap<String, String> = BTreeMap::new();
     let mut played: Vec<String> = Vec::new();
@@ -224,6 +220,11 @@ fn play(site: &Site, file: &str, places: &[(&str, String)]) {
                 played.push(part.to_owned());
                 continue;
             }
+            ["mv", from, to] => {
+                std::fs::rename(site.path(from), site.path(to)).unwrap();
+                played.push(part.to_owned());
+                continue;
+            }
             other => panic!("{other:?} is no command of a transcript"),
         };
         let value = ran.value();
@@ -251,7 +252,7 @@ fn compare<'t>(ran: &Ran, exit: &str, fields: &Fields, mut lines: impl Iterator<
     if released != exit {
         found.push(format!("ended with {released:?}"));
     }
-    (!found.is_empty()).then(|| format!("{ran}\nagainst the first release:\n  {}", found.join("\n  ")))
+    (!found.is_empty()).then(|| format!("{ran}\nagainst the release:\n  {}", found.join("\n  ")))
 }
 
 fn is_recording() -> bool {
@@ -259,10 +260,10 @@ fn is_recording() -> bool {
 }
 
 /// A folder with disks and passphrases, and the program whose answers are looked at.
-fn site() -> Site {
+fn site(release: Release) -> Site {
     let mut site = Site::new();
     if is_recording() {
-        site.program = first_release_or_skipped("answers of the first release").unwrap();
+        site.program = release.program_to_record();
     }
     site.file("web.img", noise(1, 300_000));
     site.file("db.img", noise(2, 200_000));
@@ -300,24 +301,93 @@ fn take(stream: TcpStream) {
     let _ = stream.get_mut().write_all(answer);
 }
 
-#[test]
-fn a_home_with_a_node_answers_all_that_the_first_release_answered() {
-    let site = site();
+fn play_with_node(release: Release) {
+    let site = site(release);
     let node = Node::start(&site);
     let places = [
         ("folder", site.text("").trim_end_matches('/').to_owned()),
         ("host", tresor_worker::home::host_name()),
         ("port", listen()),
     ];
-    play(&site, "answers-with-node.txt", &places);
+    play(&site, release, "answers-with-node.txt", &places);
     node.stop();
+}
+
+fn play_without_node(release: Release) {
+    let site = site(release);
+    let places = [
+        ("folder", site.text("").trim_end_matches('/').to_owned()),
+        ("host", tresor_worker::home::host_name()),
+    ];
+    play(&site, release, "answers-without-node.txt", &places);
+}
+
+#[test]
+fn a_home_with_a_node_answers_all_that_the_first_release_answered() {
+    play_with_node(FIRST);
 }
 
 #[test]
 fn a_home_without_a_node_answers_all_that_the_first_release_answered() {
-    let site = site();
-    let places = [("folder", site.text("").trim_end_matches('/').to_owned())];
-    play(&site, "answers-without-node.txt", &places);
+    play_without_node(FIRST);
+}
+
+#[test]
+fn a_home_with_a_node_answers_all_that_the_second_release_answered() {
+    play_with_node(SECOND);
+}
+
+#[test]
+fn a_home_without_a_node_answers_all_that_the_second_release_answered() {
+    play_without_node(SECOND);
+}
+
+#[test]
+fn the_console_has_every_released_route_of_its_api() {
+    let site = Site::new();
+    let log = std::fs::File::create(site.path("console.log")).unwrap();
+    let mut command = site.command(&["console", "--listen", "127.0.0.1:0"]);
+    let _console = Node(command.stdout(log).spawn().unwrap());
+    let link = Wait::begin().poll("the console prints its link", || {
+        let printed = std::fs::read_to_string(site.path("console.log")).unwrap();
+        let mut lines = printed.split_inclusive('\n');
+        lines
+            .find(|line| line.starts_with("http") && line.ends_with('\n'))
+            .map(str::to_owned)
+    });
+    let (address, key) = link.trim().split_once("/?key=").unwrap();
+    let status = |path: &str, options: &[&str]| {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "--silent",
+            "--noproxy",
+            "*",
+            "--output",
+            "/dev/null",
+            "--write-out",
+            "%{http_code}",
+        ]);
+        curl.args([
+            "--header",
+            &format!("Authorization: Bearer {key}"),
+            &format!("{address}{path}"),
+        ]);
+        String::from_utf8(curl.args(options).output().unwrap().stdout).unwrap()
+    };
+    // Only a method that exists reads its request. This one is malformed, so nothing changes.
+    let call = |method: &str| status(&format!("/tresor.v1.Admin/{method}"), &["--data", "["]);
+    assert_eq!(call("ListNothing"), "404");
+    // The first release had no console.
+    let manual = SECOND.read("api.txt");
+    let table = manual.split_once("## Methods").unwrap().1;
+    let methods: Vec<&str> = table.split('`').skip(1).step_by(2).collect();
+    assert!(methods.len() > 70, "{methods:?}");
+    for method in methods {
+        assert_eq!(call(method), "400", "{method}");
+    }
+    for definition in ["/tresor/v1/admin.proto", "/tresor/v1/agent.proto"] {
+        assert_eq!(status(definition, &[]), "200", "{definition}");
+    }
 }
 
 /// The fields in a shape such as `{"point","disks":[{"name"}]}`, each behind its object.
@@ -348,8 +418,12 @@ fn shape(text: &str) -> Vec<(String, &str)> {
 }
 
 #[test]
-fn the_commands_of_those_tests_answer_with_every_field_that_the_manual_names() {
-    let read = |file: &str| std::fs::read_to_string(released(file)).unwrap();
+fn the_commands_of_those_tests_answer_with_every_field_that_the_manuals_name() {
+    RELEASES.into_iter().for_each(assert_answers_cover_manual);
+}
+
+fn assert_answers_cover_manual(release: Release) {
+    let read = |file: &str| release.read(file);
     let transcripts = ["answers-with-node.txt", "answers-without-node.txt"].map(read);
     let answers: Vec<(&str, Fields)> = transcripts
         .iter()
@@ -384,11 +458,11 @@ fn the_commands_of_those_tests_answer_with_every_field_that_the_manual_names() {
         }
     }
     assert!(named > 100, "the manual names {named} fields");
-    assert!(missing.is_empty(), "{missing:#?}");
+    assert!(missing.is_empty(), "{release:?}: {missing:#?}");
 }
 
-/// Settings of the released manual: the key in `config.toml`, the variable, and a value.
-const SETTINGS: [(&str, &str, &str); 10] = [
+/// Settings of the released manuals: the key in `config.toml`, the variable, and a value.
+const SETTINGS: [(&str, &str, &str); 15] = [
     ("vault", "TRESOR_VAULT", "archive"),
     ("cluster", "TRESOR_CLUSTER", "unix:/nowhere"),
     ("cluster_patience", "TRESOR_CLUSTER_PATIENCE", "5s"),
@@ -399,11 +473,20 @@ const SETTINGS: [(&str, &str, &str); 10] = [
     ("passphrase_file", "TRESOR_PASSPHRASE_FILE", "word"),
     ("cores", "TRESOR_CORES", "1"),
     ("compression_level", "TRESOR_COMPRESSION_LEVEL", "3"),
+    ("machines.uri", "TRESOR_MACHINES_URI", "test:///default"),
+    ("machines.scratch", "TRESOR_MACHINES_SCRATCH", "scratch"),
+    ("machines.scratch_free", "TRESOR_MACHINES_SCRATCH_FREE", "20%"),
+    ("machines.job_max", "TRESOR_MACHINES_JOB_MAX", "6h"),
+    ("machines.hooks", "TRESOR_MACHINES_HOOKS", "hooks"),
 ];
 
 #[test]
-fn every_setting_of_the_first_release_is_taken_from_the_file_and_from_the_environment() {
-    let manual = std::fs::read_to_string(released("cli.txt")).unwrap();
+fn every_released_setting_is_taken_from_the_file_and_from_the_environment() {
+    RELEASES.into_iter().for_each(assert_settings_are_taken);
+}
+
+fn assert_settings_are_taken(release: Release) {
+    let manual = release.read("cli.txt");
     // The tests call the program with a home, and `login` has a test of its own for its variable.
     let known = ["TRESOR_HOME", "TRESOR_TOKEN_FILE"];
     for name in manual.split('`').filter(|name| name.starts_with("TRESOR_")) {
@@ -412,7 +495,7 @@ fn every_setting_of_the_first_release_is_taken_from_the_file_and_from_the_enviro
     }
     let stores = manual.split_once("```toml\n").unwrap().1.split_once("```").unwrap().0;
 
-    let site = site();
+    let site = site(release);
     let port = listen();
     let values = SETTINGS.map(|(key, variable, value)| (key, variable, value.replace("{port}", &port)));
     let mut file = String::new();

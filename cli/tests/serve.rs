@@ -2,7 +2,8 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tresor_testkit::wait::Wait;
 
 use crate::common::{Site, noise};
 
@@ -31,18 +32,17 @@ fn state_of_job(site: &Site) -> String {
 }
 
 fn end(mut child: Child) -> Option<i32> {
-    let begun = Instant::now();
+    let wait = Wait::within(Duration::from_secs(60));
     loop {
         if let Some(status) = child.try_wait().unwrap() {
             return status.code();
         }
-        assert!(begun.elapsed() < Duration::from_secs(60), "the command goes on");
-        std::thread::sleep(Duration::from_millis(20));
+        wait.block("the command goes on");
     }
 }
 
 #[test]
-fn a_home_serves_a_point_until_somebody_ends_it() {
+fn long_a_home_serves_a_point_until_somebody_ends_it() {
     let site = Site::new();
     let image = site.file("web.img", noise(4, 9 << 20));
     site.json(&["backup", &image]);

@@ -1,9 +1,10 @@
 //! A home whose vault has several stores: each restores alone, and any may burn.
 
 use serde_json::{Value, json};
+use tresor_testkit::released::FIRST;
 
 use crate::common::node::Node;
-use crate::common::{Site, files, first_release_or_skipped, noise, program};
+use crate::common::{Site, files, noise, program};
 
 pub(crate) fn back_up(site: &Site, seed: u64) -> (String, Vec<u8>) {
     let bytes = noise(seed, 400_000);
@@ -150,10 +151,8 @@ fn a_store_takes_the_place_of_the_only_one_and_the_home_follows() {
 }
 
 #[test]
-fn a_vault_of_the_first_release_outlives_its_store_too() {
-    let Some(first) = first_release_or_skipped("a second store for a vault of the first release") else {
-        return;
-    };
+fn long_a_vault_of_the_first_release_outlives_its_store_too() {
+    let first = FIRST.program();
     let mut site = Site::new();
     site.program = first;
     let before = [back_up(&site, 1), back_up(&site, 2)];

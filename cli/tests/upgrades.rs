@@ -1,13 +1,14 @@
-//! Homes that the first release made, and what their users do next with this version.
+//! Homes that the releases made, and what their users do next with this version.
 //!
-//! A home knows its machine, and its certificates end. So each test lets the first release's program make one.
+//! A home knows its machine, and its certificates end. So each test lets a release's program make one.
 
 use std::net::TcpListener;
 
 use serde_json::{Value, json};
+use tresor_testkit::released::{FIRST, Release, SECOND};
 
 use crate::common::node::{Node, comes_back};
-use crate::common::{Site, files, first_release_or_skipped, noise, program};
+use crate::common::{Site, files, noise, program};
 
 const REASON: &str = "for the auditors";
 
@@ -41,16 +42,23 @@ fn sorted(points: &[&String]) -> Vec<String> {
 }
 
 #[test]
-fn a_home_with_its_node_goes_on_after_an_upgrade_with_all_that_it_had() {
-    let Some(first) = first_release_or_skipped("a home after an upgrade") else {
-        return;
-    };
+fn long_a_home_of_the_first_release_goes_on_with_all_that_it_had() {
+    upgrade_home(FIRST);
+}
+
+#[test]
+fn long_a_home_of_the_second_release_goes_on_with_all_that_it_had() {
+    upgrade_home(SECOND);
+}
+
+fn upgrade_home(release: Release) {
+    let released = release.program();
     let mut site = Site::new();
     let back_up = |site: &Site, time: usize| {
         site.file("web.img", disk_at(time));
         site.json(&["backup", "--item", "web"])
     };
-    site.program = first;
+    site.program = released;
     let node = Node::start(&site);
     let nightly = ["policy", "create", "nightly", "--schedule", "daily 02:00", "--yes"];
     site.json(&[&nightly[..], &["--retention", "last 30"]].concat());
@@ -143,10 +151,17 @@ fn a_home_with_its_node_goes_on_after_an_upgrade_with_all_that_it_had() {
 }
 
 #[test]
-fn a_vault_that_only_a_passphrase_opens_goes_on_after_an_upgrade() {
-    let Some(first) = first_release_or_skipped("a vault with a passphrase after an upgrade") else {
-        return;
-    };
+fn long_a_vault_of_the_first_release_that_only_a_passphrase_opens_goes_on() {
+    upgrade_vault_with_passphrase(FIRST);
+}
+
+#[test]
+fn long_a_vault_of_the_second_release_that_only_a_passphrase_opens_goes_on() {
+    upgrade_vault_with_passphrase(SECOND);
+}
+
+fn upgrade_vault_with_passphrase(release: Release) {
+    let released = release.program();
     let mut site = Site::new();
     let word = site.file("word", "correct horse battery staple\n");
     let with = |site: &Site, args: &[&str]| site.json(&[args, &["--passphrase-file", &word]].concat());
@@ -154,7 +169,7 @@ fn a_vault_that_only_a_passphrase_opens_goes_on_after_an_upgrade() {
         let image = site.file("web.img", disk_at(time));
         with(site, &["backup", &image])
     };
-    site.program = first;
+    site.program = released;
     with(&site, &["vault", "create", "main", "--passphrase"]);
     let mut made: Vec<String> = (0..2).map(|time| text(&back_up(&site, time)["point"])).collect();
     with(&site, &["point", "hold", &made[0], "--reason", REASON]);
@@ -187,10 +202,8 @@ fn a_vault_that_only_a_passphrase_opens_goes_on_after_an_upgrade() {
 
 /// That program counts the fence as a claim above its own, and follows hints into packs that are gone.
 #[test]
-fn the_first_release_only_reads_a_vault_whose_space_is_freed_and_only_what_was_not_moved() {
-    let Some(first) = first_release_or_skipped("a vault whose space is freed, and the first release") else {
-        return;
-    };
+fn long_the_first_release_only_reads_a_vault_whose_space_is_freed_and_only_what_was_not_moved() {
+    let first = FIRST.program();
     let mut site = Site::new();
     site.program.clone_from(&first);
     // Nearly a whole pack: nothing of it moves.
@@ -240,4 +253,45 @@ fn the_first_release_only_reads_a_vault_whose_space_is_freed_and_only_what_was_n
     let next = site.json(&["backup", &site.text("web.img")]);
     assert_eq!(next["bytes_new"], 0, "{next}");
     site.json(&sweep);
+}
+
+#[test]
+fn long_a_swept_vault_in_two_stores_of_the_second_release_goes_on_and_outlives_its_main_store() {
+    let mut site = Site::new();
+    let back_up = |site: &Site, seed: u64| {
+        let bytes = noise(seed, 300_000);
+        let image = site.file("web.img", &bytes);
+        (text(&site.json(&["backup", &image])["point"]), bytes)
+    };
+    let forget_two = |site: &Site, made: &mut Vec<(String, Vec<u8>)>| {
+        for (point, _) in made.drain(..2) {
+            site.json(&["point", "remove", &point, "--forget", "--yes"]);
+        }
+        site.json(&["vault", "sweep", "main", "--now", "--yes"]);
+    };
+    site.program = SECOND.program();
+    let mut made: Vec<_> = (0..8).map(|seed| back_up(&site, seed)).collect();
+    site.json(&["vault", "store", "add", "main", &site.url("second"), "--yes"]);
+    forget_two(&site, &mut made);
+    for store in ["home/stores/main", "second"] {
+        assert!(!files(&site.path(store).join("moved")).is_empty(), "{store}");
+    }
+
+    site.program = program();
+    let image = site.text("web.img");
+    assert_eq!(site.json(&["backup", &image, "--item", "clone"])["bytes_new"], 0);
+    made.push(back_up(&site, 8));
+    forget_two(&site, &mut made);
+    let verified = site.json(&["vault", "verify", "--level", "all"]);
+    for store in 0..2 {
+        assert_eq!(verified["stores"][store]["findings"], json!([]), "{verified}");
+    }
+    let points: Vec<&String> = made.iter().map(|(point, _)| point).collect();
+    assert_eq!(of_web(&site.json(&["point", "list"])), sorted(&points));
+    std::fs::remove_dir_all(site.path("home/stores/main")).unwrap();
+    let copy = site.text("copy.img");
+    for (point, bytes) in &made {
+        site.json(&["restore", point, "--to", &copy, "--overwrite"]);
+        assert!(std::fs::read(&copy).unwrap() == *bytes, "{point}");
+    }
 }

@@ -26,8 +26,6 @@ pub mod rpc;
 pub mod schedule;
 pub mod security;
 #[cfg(test)]
-pub(crate) mod seeded;
-#[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod simulation;
 pub mod state;

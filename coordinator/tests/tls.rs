@@ -24,6 +24,7 @@ use tresor_proto::tls::{
     PrivateKey, Refusal, Revocations, Role, SharedIdentity, Trust, Validity, VerifyError, first_contact, http2, local,
     refusal,
 };
+use tresor_testkit::wait::{Wait, limit};
 
 const CLUSTER: [u8; 16] = [0x5a; 16];
 const DAY: i64 = 24 * 60 * 60;
@@ -156,7 +157,7 @@ async fn call(channel: &Channel) -> Result<(), Status> {
     let request = HealthCheckRequest { service: String::new() };
     let mut client = HealthClient::new(channel.clone());
     let call = client.check(request);
-    tokio::time::timeout(Duration::from_secs(20), call)
+    tokio::time::timeout(limit(Duration::from_secs(20)), call)
         .await
         .unwrap()
         .map(drop)
@@ -435,7 +436,7 @@ async fn first_contact_needs_the_fingerprint_and_brings_the_authority() {
 }
 
 #[tokio::test]
-async fn clients_that_say_nothing_block_nobody() {
+async fn long_clients_that_say_nothing_block_nobody() {
     let authority = authority();
     let bounds = HandshakeBounds {
         patience: Duration::from_millis(20),
@@ -464,7 +465,7 @@ async fn clients_that_say_nothing_block_nobody() {
 }
 
 #[tokio::test]
-async fn a_handshake_that_does_not_go_on_is_ended() {
+async fn long_a_handshake_that_does_not_go_on_is_ended() {
     let authority = authority();
     let bounds = HandshakeBounds {
         // The good handshake at the end has this time, too.
@@ -502,11 +503,9 @@ async fn connections_beyond_the_limit_are_closed_until_others_go() {
     call(&connector.channel()).await.unwrap_err();
     call(&first).await.unwrap();
     drop(second);
-    let mut tries = 0;
+    let wait = Wait::within(Duration::from_secs(10));
     while call(&connector.channel()).await.is_err() {
-        tries += 1;
-        assert!(tries < 100, "the place of a closed connection is free again");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        wait.tick("the place of a closed connection is free again").await;
     }
 }
 
@@ -650,11 +649,9 @@ async fn a_channel_finds_the_address_that_answers_and_comes_back_after_a_restart
     tokio::task::spawn_blocking(move || process.shutdown_timeout(Duration::from_secs(10)))
         .await
         .unwrap();
-    let mut tries = 0;
+    let wait = Wait::within(Duration::from_secs(10));
     while call(&channel).await.is_ok() {
-        tries += 1;
-        assert!(tries < 100, "the server is gone");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        wait.tick("the server is gone").await;
     }
     let address = server.address.clone();
     let server = Server::start_with(identity(), HandshakeBounds::default(), &address).await;

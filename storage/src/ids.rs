@@ -5,7 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use tresor_vocabulary::ids::{ParseIdError, SessionId, hex, random_bytes, unhex};
+use tresor_vocabulary::ids::{ParseIdError, SessionId, hex, unhex};
 
 /// The name of a chunk's or a recipe node's content: a keyed hash (each kind under a key of its own).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -52,7 +52,7 @@ macro_rules! number {
         impl $name {
             /// Draws a new one.
             pub fn random() -> Self {
-                Self(u64::from_le_bytes(random_bytes()))
+                Self(u64::from_le_bytes(tresor_vocabulary::seeded::id()))
             }
         }
 

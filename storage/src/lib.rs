@@ -22,6 +22,8 @@ pub mod backend;
 pub mod bounds;
 pub mod buffers;
 pub mod catalogue;
+#[cfg(test)]
+mod checksummed;
 pub mod chunk;
 pub mod copy;
 pub mod error;

@@ -216,7 +216,10 @@ async fn each_status_becomes_its_kind_and_only_some_are_asked_again() {
         assert_eq!(error.kind(), kind, "{text}");
         assert!(text.contains(told), "{told:?} is not in {text:?}");
         assert!(!text.contains("hunter2"), "{text}");
-        assert_eq!(server.count(), tries, "{text}");
+        // A request may reach its deadline before a busy machine has sent it.
+        if !hangs || tresor_testkit::tier::is_long() {
+            assert_eq!(server.count(), tries, "{text}");
+        }
         let traffic = store.counters.snapshot();
         assert_eq!(
             (traffic.puts, traffic.retries),
@@ -228,12 +231,13 @@ async fn each_status_becomes_its_kind_and_only_some_are_asked_again() {
 
 #[tokio::test]
 async fn a_server_that_is_not_there_is_unavailable() {
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // This socket keeps the port, and refuses connections.
+    let gone = tokio::net::TcpSocket::new_v4().unwrap();
+    gone.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let server = Server {
         address: gone.local_addr().unwrap(),
         requests: Arc::default(),
     };
-    drop(gone);
     let store = server.store(2);
     let error = store.backend.length("a").await.unwrap_err();
     assert_eq!(error.kind(), Kind::Retry);

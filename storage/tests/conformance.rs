@@ -114,7 +114,7 @@ async fn the_suite_finds_a_store_that_lies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s3_keeps_to_the_port() {
+async fn long_s3_keeps_to_the_port() {
     let Some(server) = crate::servers::moto() else { return };
     let config = server.as_s3();
     remote("s3://bucket", "s3://nobucket", &config).await;
@@ -138,7 +138,7 @@ async fn s3_keeps_to_the_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn azure_keeps_to_the_port() {
+async fn long_azure_keeps_to_the_port() {
     let Some(server) = crate::servers::azurite() else {
         return;
     };

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tresor_storage::backend::{OpenStore, StoreConfig, conformance, open};
 use tresor_storage::throttle::{Pace, Rates, Throttle};
+use tresor_testkit::wait::observation;
 
 const MB: u64 = 1_000_000;
 const PACK: usize = 8 << 20;
@@ -60,7 +61,7 @@ async fn assert_flows_at(allowed: u64, window: impl AsyncFn() -> u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn eight_jobs_put_files_at_the_limit_and_follow_it_when_it_changes() {
+async fn long_eight_jobs_put_files_at_the_limit_and_follow_it_when_it_changes() {
     let folder = tempfile::tempdir().unwrap();
     let url = format!("file://{}", folder.path().display());
     let store = open(&url, &StoreConfig::default()).unwrap();
@@ -107,12 +108,14 @@ async fn a_put_that_nobody_waits_for_leaves_nothing() {
     let (jobs, _limit) = jobs(&store, 1, rates);
     let pack = [Bytes::from(vec![1; PACK])];
     let put = jobs[0].backend.create("packs/1", &pack);
-    tokio::time::timeout(Duration::from_millis(300), put).await.unwrap_err();
+    tokio::time::timeout(observation(Duration::from_millis(300)), put)
+        .await
+        .unwrap_err();
     assert!(store.backend.length("packs/1").await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn puts_and_reads_of_s3_flow_at_the_limit() {
+async fn long_puts_and_reads_of_s3_flow_at_the_limit() {
     let Some(server) = crate::servers::moto() else { return };
     let store = open("s3://bucket/limited", &server.as_s3()).unwrap();
     let rates = Rates {

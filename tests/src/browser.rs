@@ -8,12 +8,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tresor_testkit::wait::{Wait, limit};
 
 /// Longest that a page may take before a test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -26,16 +27,19 @@ const EVENTS: usize = 1000;
 /// What looks at pages.
 const HELPERS: &str = include_str!("browser/page.js");
 
-/// Finds the browser, and the rules of accessibility that it is to apply.
-fn installed() -> Option<(PathBuf, String)> {
+fn installed() -> Option<PathBuf> {
     let folders = std::env::var_os("PATH")?;
     let names = ["chromium-headless-shell", "chromium"];
     let mut programs = std::env::split_paths(&folders).flat_map(|folder| names.map(|name| folder.join(name)));
-    let program = programs.find(|path| path.is_file())?;
+    programs.find(|path| path.is_file())
+}
+
+/// The script of axe-core, which `scripts/install-deps.sh long` installs.
+fn accessibility_rules() -> String {
+    tresor_testkit::tier::assert_long("the rules of accessibility");
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache")))?;
-    let axe = std::fs::read_to_string(cache.join("tresor/axe.min.js")).ok()?;
-    Some((program, axe))
+    let cache = cache.unwrap_or_else(|| PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache"));
+    std::fs::read_to_string(cache.join("tresor/axe.min.js")).expect("axe-core is installed")
 }
 
 /// A browser with one page.
@@ -46,7 +50,6 @@ pub struct Browser {
     last: u64,
     /// The page.
     session: String,
-    axe: String,
     complaints: Vec<String>,
     /// How long a page may take to show what is expected.
     patience: Duration,
@@ -74,16 +77,16 @@ pub enum Look {
 impl Browser {
     /// Starts one. Without a browser, the test names the story that it skips, unless one is required.
     pub fn start_or_skipped(story: &str) -> Option<Self> {
-        let Some((program, axe)) = installed() else {
+        let Some(program) = installed() else {
             let required = std::env::var(REQUIRED).is_ok_and(|value| value == "1");
             assert!(!required, "there is no browser for {story}");
             eprintln!("skipped: {story} (scripts/install-deps.sh test installs a browser)");
             return None;
         };
-        Some(Self::start(&program, axe))
+        Some(Self::start(&program))
     }
 
-    fn start(program: &Path, axe: String) -> Self {
+    fn start(program: &Path) -> Self {
         let profile = tempfile::tempdir().unwrap();
         let mut child = Command::new("sh")
             // The browser reads messages from file 3 and writes them to file 4.
@@ -125,7 +128,6 @@ impl Browser {
             from,
             last: 0,
             session: String::new(),
-            axe,
             complaints: Vec::new(),
             patience: PATIENCE,
             _profile: profile,
@@ -153,7 +155,7 @@ impl Browser {
         write!(self.to, "{message}\0").unwrap();
         self.to.flush().unwrap();
         loop {
-            let mut answer = match self.from.recv_timeout(PATIENCE) {
+            let mut answer = match self.from.recv_timeout(limit(PATIENCE)) {
                 Ok(answer) => answer,
                 Err(RecvTimeoutError::Timeout) => panic!("the browser does not answer {method}"),
                 Err(RecvTimeoutError::Disconnected) => panic!("the browser has ended at {method}"),
@@ -210,16 +212,16 @@ impl Browser {
     }
 
     fn until<T>(&mut self, what: impl fmt::Display, mut look: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let began = Instant::now();
+        let wait = Wait::within(self.patience).every(PAUSE);
         loop {
             if let Some(seen) = look(self) {
                 return seen;
             }
-            if began.elapsed() > self.patience {
+            if wait.is_over() {
                 let (address, text) = (self.address(), self.text());
-                panic!("waited {} s for {what} at {address}:\n{text}", self.patience.as_secs());
+                panic!("waited in vain for {what} at {address}:\n{text}");
             }
-            std::thread::sleep(PAUSE);
+            wait.block(&what);
         }
     }
 
@@ -328,7 +330,7 @@ impl Browser {
 
     /// What keeps somebody from using the page: with a screen reader, by keyboard, or with weak eyes.
     pub fn faults(&mut self) -> Vec<String> {
-        let code = format!("{}\n;({HELPERS}).faults()", self.axe);
+        let code = format!("{}\n;({HELPERS}).faults()", accessibility_rules());
         let found = self.eval(&code);
         found
             .as_array()

@@ -10,7 +10,7 @@ pub mod control;
 pub mod disk;
 pub mod machine;
 pub mod parsers;
-pub mod random;
+pub use tresor_testkit::random;
 pub mod servers;
 pub mod sweeps;
 pub mod vault;

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use serde_json::json;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::AbortHandle;
+use tresor_testkit::wait::Wait;
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker::live::LiveConfig;
 use tresor_worker::live::domain::{Domain, DomainDisk};
@@ -208,6 +209,7 @@ impl Host {
 
     /// Waits until a machine runs that somebody makes here.
     pub async fn until_runs(&self, name: &str) {
+        let wait = Wait::begin().every(PAUSE);
         loop {
             let found = self.there().get(name).map(|(_, machine)| Arc::clone(machine));
             if let Some(machine) = found
@@ -215,7 +217,7 @@ impl Host {
             {
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            wait.tick("the machine runs").await;
         }
     }
 
@@ -244,6 +246,7 @@ impl Host {
     /// The guest writes to its first disk, or a later one. It waits while it is held. If the machine pauses because of this write, QEMU tries it again afterwards.
     pub async fn write(&self, name: &str, disk: usize, offset: usize, data: Vec<u8>) {
         let data = Bytes::from(data);
+        let wait = Wait::begin().every(PAUSE);
         loop {
             let mut machine = self.by_name(name).await;
             let is_free = machine.frozen == 0 && machine.paused.is_none();
@@ -251,7 +254,7 @@ impl Host {
                 return;
             }
             drop(machine);
-            tokio::time::sleep(PAUSE).await;
+            wait.tick("the guest can write").await;
         }
     }
 

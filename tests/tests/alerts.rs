@@ -140,7 +140,7 @@ fn promtool(args: &[&str]) -> Option<std::process::Output> {
 }
 
 #[test]
-fn promtool_reads_the_rules_and_each_alert_fires_where_it_should() {
+fn long_promtool_reads_the_rules_and_each_alert_fires_where_it_should() {
     for args in [&["check", "rules", RULES][..], &["test", "rules", STORIES]] {
         if let Some(output) = promtool(args) {
             let said = [output.stdout, output.stderr].concat();

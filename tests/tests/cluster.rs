@@ -6,6 +6,7 @@ use tonic::Code;
 use tresor_coordinator::process::Folder;
 use tresor_proto::token::JoinToken;
 use tresor_proto::v1;
+use tresor_testkit::wait::limit;
 use tresor_vocabulary::failure::Kind;
 use tresor_worker::agent::{JoinError, Membership};
 
@@ -57,7 +58,7 @@ async fn a_worker_works_on_after_its_coordinator_was_started_again() {
         serving,
         ..
     } = cluster;
-    tokio::time::timeout(PATIENCE, serving).await.unwrap().unwrap();
+    tokio::time::timeout(limit(PATIENCE), serving).await.unwrap().unwrap();
     let (stop, serving) = serve(Folder::new(folder.path().join("coordinator")), &address).await;
     let cluster = Cluster {
         folder,
@@ -146,7 +147,7 @@ async fn a_worker_that_was_removed_is_refused_and_does_not_end() {
         Code::InvalidArgument,
         "nobody looked at what was asked: {refused:?}"
     );
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    tresor_testkit::wait::observe(Duration::from_secs(2)).await;
     assert!(!worker.running.is_finished(), "it waits until it is told to stop");
     worker.stop().await;
     cluster.stop().await;

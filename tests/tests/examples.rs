@@ -1,4 +1,4 @@
-//! The examples on the front pages of the libraries.
+//! The examples on the front pages of the libraries: those of today, and those that were released.
 //!
 //! `cargo test --doc` runs them, too, but it links the product once more for each library. Here they are a part of a program that is linked anyway.
 
@@ -22,3 +22,13 @@ example!(proto, "../../proto/src/example.rs");
 example!(storage, "../../storage/src/example.rs");
 example!(vocabulary, "../../vocabulary/src/example.rs");
 example!(worker, "../../worker/src/example.rs");
+
+/// The first release had no examples.
+mod second_release {
+    example!(console, "../released/ca403e05/examples/console.rs");
+    example!(coordinator, "../released/ca403e05/examples/coordinator.rs");
+    example!(proto, "../released/ca403e05/examples/proto.rs");
+    example!(storage, "../released/ca403e05/examples/storage.rs");
+    example!(vocabulary, "../released/ca403e05/examples/vocabulary.rs");
+    example!(worker, "../released/ca403e05/examples/worker.rs");
+}

@@ -1,7 +1,7 @@
 //! Every parser of foreign bytes against seeded mutations of valid inputs: what the fuzz targets do for hours, for seconds.
 
 use tresor_tests::parsers::{Parser, all};
-use tresor_tests::random::{Random, Replay, replayed_seed};
+use tresor_tests::random::{Random, Replay, seed};
 
 /// Inputs for each parser: about a second for all together.
 const ROUNDS: u64 = 3000;
@@ -45,14 +45,14 @@ fn mutate(random: &mut Random, bytes: &mut Vec<u8>) {
 }
 
 fn drive(parser: &Parser) {
-    let seed = replayed_seed().unwrap_or(0x7472_6573_6f72);
+    let seed = seed(0x7472_6573_6f72);
     let _replay = Replay(seed);
     let mut random = Random::seeded(seed);
     let sample = (parser.sample)(&mut random);
     (parser.run)(&sample);
     (parser.run)(&[]);
     // Those that touch files or seal large inputs are slower; none may take long.
-    let begun = std::time::Instant::now();
+    let wait = tresor_testkit::wait::Wait::within(std::time::Duration::from_secs(60));
     for round in 0..ROUNDS {
         let mut bytes = if round % 50 == 0 {
             (parser.sample)(&mut random)
@@ -70,12 +70,7 @@ fn drive(parser: &Parser) {
             &shown[..shown.len().min(2000)]
         );
     }
-    assert!(
-        begun.elapsed().as_secs() < 60,
-        "{}: {ROUNDS} inputs took {:?}",
-        parser.name,
-        begun.elapsed()
-    );
+    wait.check(parser.name);
 }
 
 #[test]

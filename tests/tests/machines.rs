@@ -16,12 +16,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tresor_proto::v1;
 use tresor_storage::bounds::SEGMENT;
+use tresor_testkit::wait::Wait;
+use tresor_testkit::wait::limit;
 use tresor_tests::machine::{Agent, Host, Trouble};
 use tresor_tests::random::Random;
 use tresor_tests::servers::Servers;
@@ -100,7 +102,7 @@ impl Story {
 
     /// Waits until the worker tells of a machine, and it is `new`, `protected`, `unprotected`, or anything if that is empty.
     async fn until_it_stands(&self, name: &str, standing: &str) {
-        let begun = Instant::now();
+        let wait = Wait::begin().every(PAUSE);
         loop {
             let request = self.cluster.ask(v1::ListMachinesRequest {
                 standing: standing.to_owned(),
@@ -111,8 +113,7 @@ impl Story {
             if machines.iter().any(|machine| machine.name == name) {
                 return;
             }
-            assert!(begun.elapsed() < PATIENCE, "{name} is not there, or not {standing:?}");
-            tokio::time::sleep(PAUSE).await;
+            wait.tick(format!("{name} is not there, or not {standing:?}")).await;
         }
     }
 
@@ -233,10 +234,9 @@ impl Story {
     }
 
     async fn until_one_mark(&self, name: &str) {
-        let begun = Instant::now();
+        let wait = Wait::begin().every(PAUSE);
         while self.host.bitmaps(name).await.len() > 1 {
-            assert!(begun.elapsed() < PATIENCE, "only that of the newest point is of use");
-            tokio::time::sleep(PAUSE).await;
+            wait.tick("only that of the newest point is of use").await;
         }
     }
 
@@ -268,6 +268,7 @@ impl Guest {
             let mut random = Random::seeded(seed);
             while !stopped.is_cancelled() {
                 write(&host, &name, &sizes, &mut random).await;
+                // Real time: the pace of a guest. Any pace must do.
                 tokio::time::sleep(PAUSE).await;
             }
         });
@@ -277,7 +278,7 @@ impl Guest {
     /// Waits for its last write: half of one would be neither in the disk's model nor out of it.
     async fn stop(self) {
         self.stop.cancel();
-        let stopped = tokio::time::timeout(PATIENCE, self.writing).await;
+        let stopped = tokio::time::timeout(limit(PATIENCE), self.writing).await;
         stopped.expect("the guest can write").unwrap();
     }
 }
@@ -291,18 +292,16 @@ async fn write(host: &Host, name: &str, sizes: &[usize], random: &mut Random) {
 
 /// Waits until a guest is held for its backup, or the backup has begun.
 async fn until_begun(host: &Host, name: &str) {
-    let begun = Instant::now();
+    let wait = Wait::begin().every(Duration::from_millis(1));
     while host.is_free(name).await {
-        assert!(begun.elapsed() < PATIENCE, "the backup of {name} does not begin");
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        wait.tick(format!("the backup of {name} does not begin")).await;
     }
 }
 
 async fn until_free(host: &Host, name: &str) {
-    let begun = Instant::now();
+    let wait = Wait::begin().every(PAUSE);
     while !host.is_free(name).await {
-        assert!(begun.elapsed() < PATIENCE, "{name} is still held, or has a job");
-        tokio::time::sleep(PAUSE).await;
+        wait.tick(format!("{name} is still held, or has a job")).await;
     }
 }
 
@@ -331,7 +330,7 @@ async fn a_machine_that_goes_on_writing_is_backed_up_as_it_was_at_one_moment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_that_did_not_begin_costs_no_full_read_later() {
+async fn long_a_backup_that_did_not_begin_costs_no_full_read_later() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let random = &mut Random::seeded(2);
     write(&story.host, "web", &[SIZE], random).await;
@@ -354,7 +353,7 @@ async fn a_backup_that_did_not_begin_costs_no_full_read_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_whose_job_somebody_has_ended_makes_no_point() {
+async fn long_a_backup_whose_job_somebody_has_ended_makes_no_point() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let random = &mut Random::seeded(8);
     story.back_up("web").await;
@@ -375,7 +374,7 @@ async fn a_backup_whose_job_somebody_has_ended_makes_no_point() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_that_pauses_because_scratch_space_is_full_goes_on() {
+async fn long_a_guest_that_pauses_because_scratch_space_is_full_goes_on() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
     // Reading takes three seconds, so the guard sees the pause before the backup ends.
@@ -417,7 +416,7 @@ async fn a_guest_that_pauses_because_scratch_space_is_full_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_checkpoint_that_cannot_be_removed_fails_no_backup() {
+async fn long_a_checkpoint_that_cannot_be_removed_fails_no_backup() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     story.back_up("web").await;
     story.host.trouble("web", Trouble::KeepsCheckpoint).await;
@@ -448,7 +447,7 @@ async fn a_point_claims_no_more_than_the_guest_agent_did() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_somebody_paused_is_backed_up_and_stays_paused() {
+async fn long_a_machine_that_somebody_paused_is_backed_up_and_stays_paused() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
     write(host, "web", &[SIZE], &mut Random::seeded(9)).await;
@@ -467,7 +466,7 @@ async fn a_machine_that_somebody_paused_is_backed_up_and_stays_paused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rule_protects_a_new_machine_until_a_person_unprotects_it() {
+async fn long_a_rule_protects_a_new_machine_until_a_person_unprotects_it() {
     let story = Story::unprotected(&[("web-1", &[SIZE]), ("db", &[SIZE])]).await;
     let spec = v1::PolicySpec {
         name: String::from("nightly"),
@@ -577,7 +576,7 @@ fn content(image: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_goes_on_when_its_worker_is_gone() {
+async fn long_a_guest_goes_on_when_its_worker_is_gone() {
     for pause in [0, 300] {
         let story = Story::new(&[("web", &[SIZE])]).await;
         let guest = Guest::start(&story.host, "web", &[SIZE], 3);
@@ -592,7 +591,7 @@ async fn a_guest_goes_on_when_its_worker_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_goes_on_when_its_guard_is_gone() {
+async fn long_a_guest_goes_on_when_its_guard_is_gone() {
     for pause in [0, 300] {
         let story = Story::new(&[("web", &[SIZE])]).await;
         let guest = Guest::start(&story.host, "web", &[SIZE], 4);

@@ -13,8 +13,9 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_storage::index::{MemoryIndex, rebuild};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::names;
+use tresor_testkit::tier::share;
 use tresor_tests::disk::{Disk, MemorySink};
-use tresor_tests::random::{Random, Replay, replayed_seed};
+use tresor_tests::random::{Random, Replay, seeds};
 use tresor_tests::vault::{Stage, assert_same};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::level::Level;
@@ -325,11 +326,7 @@ fn every_committed_point_restores_whatever_happens() {
         .enable_all()
         .build()
         .unwrap();
-    let seeds = match replayed_seed() {
-        Some(seed) => seed..seed + 1,
-        None => 0..SEEDS,
-    };
-    for seed in seeds {
+    for seed in seeds(0..share(SEEDS)) {
         let _replay = Replay(seed);
         runtime.block_on(Box::pin(live(seed)));
     }

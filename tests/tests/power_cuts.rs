@@ -16,8 +16,9 @@ use tresor_storage::backend::forgetful::Forgetful;
 use tresor_storage::backend::{Backend, BackendError, Listed};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::names;
+use tresor_testkit::tier::share;
 use tresor_tests::disk::Disk;
-use tresor_tests::random::{Random, Replay, replayed_seed};
+use tresor_tests::random::{Random, Replay, seeds};
 use tresor_tests::vault::Stage;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::PointId;
@@ -174,8 +175,7 @@ async fn look(stage: &Stage, point: PointId, bytes: &[u8]) -> Result<(), String>
 
 #[tokio::test]
 async fn no_power_cut_takes_an_acknowledged_point_or_leaves_half_a_one() {
-    let seeds = replayed_seed().map_or(0..SEEDS, |seed| seed..seed + 1);
-    for seed in seeds {
+    for seed in seeds(0..share(SEEDS)) {
         let _replay = Replay(seed);
         history(seed, false).await.unwrap();
     }
@@ -184,7 +184,7 @@ async fn no_power_cut_takes_an_acknowledged_point_or_leaves_half_a_one() {
 #[tokio::test]
 async fn a_put_that_is_not_waited_for_is_found_by_the_same_check() {
     let mut found = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..share(SEEDS) {
         found += u32::from(history(seed, true).await.is_err());
     }
     assert!(found > 0, "nothing was found wrong with puts that return too early");

@@ -2,12 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
 
 use tonic::Code;
 use tresor_coordinator::process::{Folder, Refounding, Remains, key_of_vault, load_cluster_key, refound};
 use tresor_proto::v1;
 use tresor_storage::keys::{Key, KeyError, Unlock};
+use tresor_testkit::wait::Wait;
+use tresor_testkit::wait::limit;
+use tresor_testkit::wait::observation;
 use tresor_vocabulary::ids::VaultId;
 use tresor_worker::agent::Membership;
 use tresor_worker::control::catalogue::read_newest_of_coordinators;
@@ -63,14 +65,13 @@ async fn vault(cluster: &Cluster) -> v1::Vault {
 }
 
 async fn ready(cluster: &Cluster) -> v1::Vault {
-    let begin = Instant::now();
+    let wait = Wait::begin().every(std::time::Duration::from_millis(50));
     loop {
         let now = vault(cluster).await;
         if now.state == "ready" {
             return now;
         }
-        assert!(begin.elapsed() < PATIENCE, "{now:?}");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        wait.tick(format!("{now:?}")).await;
     }
 }
 
@@ -125,10 +126,9 @@ async fn policy_of_web(cluster: &Cluster) -> String {
 
 /// Waits until the vault has a catalogue: of a vault that was just claimed, the first is put at once.
 async fn catalogued(cluster: &Cluster) {
-    let begin = Instant::now();
+    let wait = Wait::begin().every(std::time::Duration::from_millis(50));
     while vault(cluster).await.catalogue_at.is_empty() {
-        assert!(begin.elapsed() < PATIENCE, "no catalogue");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        wait.tick("no catalogue").await;
     }
 }
 
@@ -282,7 +282,7 @@ async fn the_folder_of_one_coordinator_is_enough_for_all_that_it_knew() {
         stop,
         serving,
     } = lost;
-    tokio::time::timeout(PATIENCE, serving).await.unwrap().unwrap();
+    tokio::time::timeout(limit(PATIENCE), serving).await.unwrap().unwrap();
     let lost = Cluster {
         folder,
         address,
@@ -300,7 +300,7 @@ async fn the_folder_of_one_coordinator_is_enough_for_all_that_it_knew() {
     assert!(!there.is_of(&token));
     let nobody = vec![lost.address.clone()];
     let joining = Membership::join_another(&folder, nobody, &token, "w1");
-    let joined = tokio::time::timeout(std::time::Duration::from_secs(2), joining).await;
+    let joined = tokio::time::timeout(observation(std::time::Duration::from_secs(2)), joining).await;
     assert!(!matches!(joined, Ok(Ok(_))), "nobody is there");
     let kept = Membership::load(&folder).unwrap().unwrap();
     assert_eq!(kept.identity.current().name(), there.identity.current().name());

@@ -1,4 +1,4 @@
-//! What the first release put on the wire, into stores, on pages for machines and into the files of services has the same names in every later version.
+//! What the releases put on the wire, into stores, on pages for machines and into the files of services has the same names in every later version.
 //!
 //! `tests/released` says what it was.
 
@@ -6,17 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use protox::Compiler;
-
-/// Each file of messages, from the folder that `import` counts from.
-const PROTOS: [&str; 7] = [
-    "tresor/v1/admin.proto",
-    "tresor/v1/agent.proto",
-    "tresor/v1/join.proto",
-    "tresor/v1/parts.proto",
-    "tresor/v1/peer.proto",
-    "tresor/v1/slots.proto",
-    "tresor_storage.proto",
-];
+use tresor_testkit::released::RELEASES;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
@@ -27,10 +17,13 @@ fn read(path: &str) -> String {
 }
 
 /// What two versions have to agree on to understand each other's messages: a line for each field, each value of an enum and each method.
-fn agreed(folders: &[&str]) -> BTreeSet<String> {
-    let folders: Vec<PathBuf> = folders.iter().map(|folder| root().join(folder)).collect();
-    let mut compiler = Compiler::new(&folders).unwrap();
-    compiler.open_files(PROTOS).unwrap();
+fn agreed(folders: &[PathBuf]) -> BTreeSet<String> {
+    let mut compiler = Compiler::new(folders).unwrap();
+    let services = std::fs::read_dir(folders[0].join("tresor/v1")).unwrap();
+    compiler
+        .open_files(services.map(|entry| entry.unwrap().path()))
+        .unwrap();
+    compiler.open_file("tresor_storage.proto").unwrap();
     let pool = compiler.descriptor_pool();
     let mut lines = BTreeSet::new();
     for message in pool.all_messages() {
@@ -61,14 +54,13 @@ fn agreed(folders: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn no_message_of_the_first_release_lost_or_changed_a_field_or_a_method() {
-    let released = agreed(&["tests/released/proto"]);
-    let now = agreed(&["proto/proto", "storage/proto"]);
-    let lost: Vec<&String> = released.difference(&now).collect();
-    assert!(
-        lost.is_empty(),
-        "other versions and stored vaults have these: {lost:#?}"
-    );
+fn no_released_message_lost_or_changed_a_field_or_a_method() {
+    let now = agreed(&["proto/proto", "storage/proto"].map(|folder| root().join(folder)));
+    for release in RELEASES {
+        let released = agreed(&[release.path("proto")]);
+        let lost: Vec<&String> = released.difference(&now).collect();
+        assert!(lost.is_empty(), "{release:?} and its vaults have these: {lost:#?}");
+    }
 }
 
 /// The metrics in the tables of a page: name, type and labels of each.
@@ -84,13 +76,18 @@ fn metrics(page: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_metric_of_the_first_release_is_there_with_its_type_and_labels() {
-    let released = metrics(&read("tests/released/metrics.txt"));
-    assert!(released.len() > 100, "{released:?}");
+fn every_released_metric_is_there_with_its_type_and_labels() {
     // A test on running processes keeps this page in step with what they show.
     let now = metrics(&read("docs/metrics.md"));
-    let lost: Vec<&String> = released.difference(&now).collect();
-    assert!(lost.is_empty(), "dashboards and alerts of others use these: {lost:#?}");
+    for release in RELEASES {
+        let released = metrics(&release.read("metrics.txt"));
+        assert!(released.len() > 100, "{released:?}");
+        let lost: Vec<&String> = released.difference(&now).collect();
+        assert!(
+            lost.is_empty(),
+            "dashboards and alerts for {release:?} use these: {lost:#?}"
+        );
+    }
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! A restore keeps its cores and its target busy, however few requests bring its data.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tresor_storage::bounds::{GRAIN, SEGMENT};
+use tresor_testkit::wait::HANG;
 use tresor_tests::disk::{Disk, MemorySink};
 use tresor_tests::vault::Stage;
 use tresor_worker::extent::Extent;
@@ -88,7 +88,7 @@ async fn one_request_has_work_for_sixteen_cores() {
         cancel: CancellationToken::new(),
     };
     let reader = stage.reader_without_index();
-    let restored = tokio::time::timeout(Duration::from_secs(120), Box::pin(restore::run(&reader, request))).await;
+    let restored = tokio::time::timeout(HANG, Box::pin(restore::run(&reader, request))).await;
     let outcome = restored.expect("each core has frames of its own").unwrap();
     assert_eq!(outcome.requests, 1);
     assert!(target.bytes() == disk.bytes);

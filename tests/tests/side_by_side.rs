@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::BytesMut;
 use tokio::sync::Semaphore;
 use tresor_storage::bounds::{DISKS_AT_ONCE, SEGMENT};
+use tresor_testkit::wait::limit;
 use tresor_tests::disk::{Disk, MemorySource};
 use tresor_tests::random::Random;
 use tresor_tests::vault::Stage;
@@ -83,7 +84,7 @@ fn noise(random: &mut Random, segments: u64) -> Disk {
 }
 
 async fn back_up(stage: &Stage, disks: Vec<BackupDisk>) -> Result<BackupOutcome, WorkerError> {
-    tokio::time::timeout(PATIENCE, stage.back_up_sources(disks, None))
+    tokio::time::timeout(limit(PATIENCE), stage.back_up_sources(disks, None))
         .await
         .expect("disks wait for each other")
 }
@@ -137,7 +138,7 @@ async fn a_disk_that_hangs_keeps_no_other_disk_of_the_item_waiting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clones_read_side_by_side_are_stored_once() {
+async fn long_clones_read_side_by_side_are_stored_once() {
     let stage = Stage::new().await;
     let disk = noise(&mut Random::seeded(2), 24);
     let names: Vec<String> = (0..2 * DISKS_AT_ONCE).map(|number| format!("vd{number}")).collect();

@@ -1,6 +1,9 @@
 //! Rules about the project's own files that no compiler checks: the arrows between crates, sizes, links, commands.
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+#[path = "tidy/real_time.rs"]
+mod real_time;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -89,6 +92,7 @@ fn crates_depend_only_along_the_arrows() {
         ("tresor", &ALL),
         ("tresor-tests", &ALL),
         ("tresor-benches", &ALL),
+        ("tresor-testkit", &["tresor-vocabulary"]),
     ]);
     let dependencies = dependencies();
     let ours: BTreeSet<&str> = dependencies.keys().map(String::as_str).collect();
@@ -100,12 +104,30 @@ fn crates_depend_only_along_the_arrows() {
     let mut found = Vec::new();
     for (member, needs) in &dependencies {
         for need in needs.iter().filter(|need| ours.contains(need.as_str())) {
-            if !arrows[member.as_str()].contains(&need.as_str()) {
+            if !arrows[member.as_str()].contains(&need.as_str()) && need != "tresor-testkit" {
                 found.push(format!("{member} must not depend on {need}"));
             }
         }
     }
     assert_none(&found, "arrows");
+}
+
+#[test]
+fn only_tests_depend_on_the_test_kit() {
+    // It would bring seeded keys into the product.
+    let found: Vec<String> = files(&["/Cargo.toml"])
+        .iter()
+        .filter(|path| !path.starts_with("tests"))
+        .filter(|path| {
+            read(path)
+                .split("[dev-dependencies]")
+                .next()
+                .unwrap()
+                .contains("tresor-testkit")
+        })
+        .map(|path| path.display().to_string())
+        .collect();
+    assert_none(&found, "make it a dev-dependency");
 }
 
 #[test]

@@ -85,7 +85,7 @@ macro_rules! drawn {
         impl $name {
             /// Draws a new one.
             pub fn random() -> Self {
-                Self(random_bytes())
+                Self(crate::seeded::id())
             }
 
             /// Takes the bytes of one that was stored or travelled.

@@ -18,6 +18,7 @@
 //! - [`escaped`]: names of files that are no text;
 //! - [`human`]: numbers, times and tables as people read them;
 //! - [`zone`]: time zones by their names;
+//! - [`seeded`]: random values that a test run can repeat;
 //! - [`rule`]: rules that tests take out, one at a time, to show that data are lost without them.
 //!
 //! **What belongs here:** a word or a habit that two crates need of which neither may know the other, and that must not
@@ -44,6 +45,7 @@ pub mod key_file;
 pub mod level;
 pub mod pauses;
 pub mod rule;
+pub mod seeded;
 pub mod shell;
 pub mod targets;
 pub mod zone;

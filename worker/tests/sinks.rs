@@ -242,7 +242,7 @@ async fn a_sink_that_is_given_up_writes_nothing_more_and_leaves_no_new_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_file_that_is_given_up_while_it_is_finished_is_whole_or_gone_by_then() {
+async fn long_a_new_file_that_is_given_up_while_it_is_finished_is_whole_or_gone_by_then() {
     for extension in ["raw", "qcow2"] {
         for wait_ms in [0, 1, 3, 10, 30, 100] {
             let folder = folder();

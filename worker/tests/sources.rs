@@ -12,6 +12,7 @@ use crate::disks::{
 };
 use bytes::BytesMut;
 use rustix::fs::Advice;
+use tresor_testkit::wait::limit;
 use tresor_vocabulary::failure::Kind;
 use tresor_worker::extent;
 use tresor_worker::source::{self, DiskFormat, Extent, Likeness, SourceError, SourceKind, SourceSpec, Steadiness};
@@ -181,6 +182,12 @@ async fn a_vm_can_be_started_while_its_disk_is_read_and_that_is_told() {
     }
 }
 
+/// Times of files may be as coarse as the kernel's tick.
+fn let_file_times_advance() {
+    // Real time: a longer pause does no harm.
+    std::thread::sleep(Duration::from_millis(20));
+}
+
 #[tokio::test]
 async fn a_disk_that_changes_while_it_is_read_is_told() {
     let folder = folder();
@@ -221,8 +228,7 @@ async fn a_disk_that_changes_while_it_is_read_is_told() {
         raw_disk(&path, SIZE);
         let source = source::open(&spec(&path)).await.unwrap();
         source.read(0, BytesMut::zeroed(4096)).await.unwrap();
-        // Times of files may be as coarse as the kernel's tick.
-        std::thread::sleep(Duration::from_millis(20));
+        let_file_times_advance();
         change(&path);
         let steadiness = source.finish().await.unwrap();
         assert!(is_changed(&steadiness), "{name}: {steadiness:?}");
@@ -368,7 +374,7 @@ async fn chains_and_compressed_clusters_read_as_qemu_reads_them() {
     assert!(read_all(&*source).await.0 == converted(&at("top.qcow2"), "qcow2"));
     assert_eq!(source.finish().await.unwrap(), Steadiness::Steady);
     // A change of any image below counts.
-    std::thread::sleep(Duration::from_millis(20));
+    let_file_times_advance();
     run(
         "qemu-io",
         &["-f", "qcow2", "-c", "write -P 1 0 4k", text(&at("middle.qcow2"))],
@@ -535,7 +541,7 @@ async fn a_server_killed_in_the_middle_gives_a_named_error() {
         }
     });
     run("kill", &["-KILL", &servers[0].to_string()]);
-    let error = tokio::time::timeout(Duration::from_secs(10), reading)
+    let error = tokio::time::timeout(limit(Duration::from_secs(10)), reading)
         .await
         .unwrap()
         .unwrap();
@@ -602,14 +608,14 @@ fn kill_a_holder(image: &Path, first: &Path, pauses: &[u64]) {
 }
 
 #[test]
-fn no_server_outlives_a_killed_process() {
+fn long_no_server_outlives_a_killed_process() {
     let folder = folder();
     let image = image(folder.path());
     kill_a_holder(&image, folder.path(), &[0, 5, 10, 15, 20, 30, 50, 400]);
 }
 
 #[test]
-fn images_are_read_where_setpriv_is_too_old_to_bind_a_server_to_us() {
+fn long_images_are_read_where_setpriv_is_too_old_to_bind_a_server_to_us() {
     let folder = folder();
     let image = image(folder.path());
     // That of util-linux 2.32.

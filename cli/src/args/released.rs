@@ -1,17 +1,23 @@
-//! Tests that every later version accepts what people and scripts typed for the first release, even if the help no longer shows it.
+//! Tests that every later version accepts what people and scripts typed for a release, even if the help no longer shows it.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use clap::Parser as _;
+use tresor_testkit::released::{RELEASES, Release};
 
 use super::Cli;
 
-/// The manual of the first release.
-const MANUAL: &str = include_str!("../../../tests/released/cli.txt");
-/// Command lines that the program of the first release takes.
-const LINES: &str = include_str!("../../../tests/released/lines.txt");
 /// Options of every command, to be added to lines that have none of them.
 const COMMON: &str = "--home folder --vault main --cluster prod --json -vv --log-format json --otlp http://127.0.0.1:4318 --metrics-file tresor.prom";
+
+/// Command lines that the program of a release takes: its own, and those of earlier releases.
+fn lines(release: Release) -> String {
+    let earlier = RELEASES.into_iter().take_while(|earlier| *earlier != release);
+    earlier
+        .chain([release])
+        .map(|release| release.read("lines.txt"))
+        .collect()
+}
 
 /// The words of a line. Those between quotes are one.
 fn words(line: &str) -> Vec<&str> {
@@ -48,14 +54,14 @@ fn described(section: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_command_line_of_the_first_release_is_taken() {
+fn every_released_command_line_is_taken() {
     let mut refused = Vec::new();
     let mut take = |line: &str| {
         if let Err(error) = Cli::try_parse_from(words(line)) {
             refused.push(format!("{line}\n{error}"));
         }
     };
-    for line in LINES.lines() {
+    for line in RELEASES.map(|release| release.read("lines.txt")).concat().lines() {
         take(line);
         if !line.contains("--log-format") {
             take(&format!("{line} {COMMON}"));
@@ -65,9 +71,14 @@ fn every_command_line_of_the_first_release_is_taken() {
 }
 
 #[test]
-fn those_lines_have_every_command_option_and_value_of_the_manual() {
+fn those_lines_have_every_command_option_and_value_of_the_manuals() {
+    RELEASES.into_iter().for_each(assert_lines_cover_manual);
+}
+
+fn assert_lines_cover_manual(release: Release) {
+    let (manual, lines) = (release.read("cli.txt"), lines(release));
     let mut missing = Vec::new();
-    for section in MANUAL.split("\n## ").skip(1) {
+    for section in manual.split("\n## ").skip(1) {
         let (title, text) = section.split_once('\n').unwrap();
         let command = match title {
             "Options of every command" => "tresor",
@@ -75,12 +86,12 @@ fn those_lines_have_every_command_option_and_value_of_the_manual() {
             _ => continue,
         };
         let is_of_command = |line: &&str| format!("{line} ").starts_with(&format!("{command} "));
-        let typed: Vec<&str> = LINES.lines().filter(is_of_command).flat_map(words).collect();
+        let typed: Vec<&str> = lines.lines().filter(is_of_command).flat_map(words).collect();
         if typed.is_empty() {
             missing.push(command.to_owned());
         }
         let untyped = described(text).into_iter().filter(|word| !typed.contains(word));
         missing.extend(untyped.map(|word| format!("{command}: {word}")));
     }
-    assert!(missing.is_empty(), "{missing:#?}");
+    assert!(missing.is_empty(), "{release:?}: {missing:#?}");
 }

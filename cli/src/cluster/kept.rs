@@ -305,7 +305,7 @@ mod tests {
             let writing = Writing::begin(&folder).unwrap();
             let saving = scope.spawn(|| new.save(home.path()).unwrap());
             // Longer than it takes to write a file, where it did not wait for its turn.
-            std::thread::sleep(std::time::Duration::from_millis(300));
+            tresor_testkit::wait::observe_blocking(std::time::Duration::from_millis(300));
             assert_eq!(parts(&Kept::load(home.path(), "prod").unwrap().unwrap()), parts(&old));
             drop(writing);
             saving.join().unwrap();

@@ -1,7 +1,6 @@
 //! Jobs are started, waited for, left alone, and cancelled.
 
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use serde_json::json;
 use tonic::Status;
@@ -270,9 +269,9 @@ fn who_goes_leaves_the_job_running_and_says_so() {
         ];
         let mut command = here.site.command(&args);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        while here.coordinator.script.asked::<WatchJobRequest>().is_empty() {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        tresor_testkit::wait::until("the command watches its job", || {
+            !here.coordinator.script.asked::<WatchJobRequest>().is_empty()
+        });
         let sent = Command::new("kill")
             .args([signal, &child.id().to_string()])
             .status()

@@ -58,6 +58,10 @@ impl Site {
             .env("HOME", self.folder.path())
             .env("COLUMNS", "100");
         command.env_remove("XDG_DATA_HOME");
+        // With the seed, vaults of different processes share their chunking keys. The long tier must see different ones.
+        if tresor_testkit::tier::is_long() {
+            command.env_remove("TEST_SEED");
+        }
         command
     }
 
@@ -78,6 +82,16 @@ impl Site {
         ran
     }
 
+    /// Compiles a library for `LD_PRELOAD`. It sets a program's clock forward by `TEST_CLOCK_AHEAD` seconds.
+    pub(crate) fn clock_library(&self) -> String {
+        let (source, library) = (self.file("clock.c", include_str!("clock.c")), self.text("clock.so"));
+        let compiled = Command::new("cc")
+            .args(["-shared", "-fPIC", "-o", &library, &source, "-ldl"])
+            .status();
+        assert!(compiled.unwrap().success());
+        library
+    }
+
     /// The URL of a store in the folder.
     pub(crate) fn url(&self, name: &str) -> String {
         format!("file://{}", self.text(name))
@@ -96,18 +110,9 @@ pub(crate) fn program() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_tresor"))
 }
 
-/// The program of the first release: whatever it made has to work for ever. Without it, the test names the story that it skips.
-pub(crate) fn first_release_or_skipped(story: &str) -> Option<PathBuf> {
-    let path = program().ancestors().nth(2).unwrap().join("first/tresor");
-    if !path.is_file() {
-        eprintln!("skipped: {story} (scripts/previous.sh builds the first release)");
-        return None;
-    }
-    Some(path)
-}
-
 /// Where `scripts/test-servers.sh` installs.
 pub(crate) fn servers() -> PathBuf {
+    tresor_testkit::tier::assert_long("a real server");
     let named = |name| std::env::var_os(name).map(PathBuf::from);
     let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")));
     named("TRESOR_TEST_SERVERS").unwrap_or_else(|| cache.unwrap_or_default().join("tresor/servers"))

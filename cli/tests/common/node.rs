@@ -1,14 +1,11 @@
 //! A home with a node, and what is asked of it.
 
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
+pub(crate) use tresor_testkit::wait::until;
 
 use super::{Site, files};
-
-/// Longest that anything may take before a test fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// `tresor node start`, killed with the test.
 pub(crate) struct Node(pub Child);
@@ -61,15 +58,6 @@ pub(crate) fn log_of(site: &Site) -> String {
 pub(crate) fn signal(signal: &str, child: &Child) {
     let sent = Command::new("kill").args([signal, &child.id().to_string()]).status();
     assert!(sent.unwrap().success());
-}
-
-/// Waits until something is so.
-pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// All points, as they are listed.

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, SessionId, WorkerId};
 
 use super::member::{SLOTS, Seen, SlotView};
-use crate::seeded::Random;
 use crate::state::State;
 use crate::state::command::Work;
 use crate::state::rows::{JobState, Slot};
+use tresor_testkit::random::Random;
 
 /// What the outside knows: workers' own deeds, and everything that was acknowledged.
 #[derive(Debug, Default)]

@@ -15,13 +15,13 @@ use crate::node::driver::{Answer, Ask, Did, Driver, Now, Sender, TICK_MS};
 use crate::node::error::NodeError;
 use crate::node::handle::Membership as Change;
 use crate::raft::{Config, SnapshotId};
-use crate::seeded::Random;
 use crate::state::command::{Command, Failure};
 use crate::state::entry::{Actor, ENTRY_FORM, IdempotencyKey, Time};
 use crate::state::rows::{Job, Slot};
 use crate::store::faulty::{Faults, Faulty};
 use crate::store::memory::{Loss, Memory, MemoryView};
 use crate::store::{Membership, Outgoing, SnapshotEnd, SnapshotPiece, Stamp, Store};
+use tresor_testkit::random::Random;
 
 pub(super) const CLUSTER: [u8; 16] = [7; 16];
 /// Slots of the index: few, so that every one of them moves.

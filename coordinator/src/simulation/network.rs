@@ -7,7 +7,7 @@ use tresor_vocabulary::ids::MemberId;
 use super::client::ClientEvent;
 use super::member::MemberEvent;
 use super::worker::WorkerEvent;
-use crate::seeded::Random;
+use tresor_testkit::random::Random;
 
 /// Who is at an end of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

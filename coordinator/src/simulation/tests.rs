@@ -1,10 +1,11 @@
 use super::world::{Report, World};
 use crate::mutation::{Mutation, with_mutation};
-use crate::seeded::for_seeds;
 use crate::store::faulty::Lie;
+use tresor_testkit::random::for_seeds;
 
-/// Seeds in CI; `TRESOR_SEEDS` asks for more.
+/// Fixed seeds of the long tier, and those of them that the gate runs.
 const SEEDS: u64 = 1000;
+const SEEDS_OF_GATE: u64 = 100;
 /// The tests that share them, so that they run side by side.
 const SHARES: u64 = 4;
 
@@ -16,10 +17,11 @@ fn run(seed: u64) -> Report {
 }
 
 fn share(number: u64) {
-    let seeds = std::env::var("TRESOR_SEEDS")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(SEEDS);
+    let seeds = if tresor_testkit::tier::is_long() {
+        SEEDS
+    } else {
+        SEEDS_OF_GATE
+    };
     let (mut completions, mut elections, mut moves, mut refused, mut runs) = (0, 0, 0, 0, 0usize);
     for_seeds(seeds * number / SHARES..seeds * (number + 1) / SHARES, |seed| {
         let report = run(seed);
@@ -65,67 +67,65 @@ fn a_seed_repeats_exactly() {
     assert_ne!(run(4711).trace, run(4712).trace);
 }
 
-/// Whether some seed of those of CI finds that a rule is missing; the first that does.
-fn found(mutation: Mutation) -> Option<(u64, String)> {
-    (0..SEEDS).find_map(|seed| {
-        let result = with_mutation(mutation, || std::panic::catch_unwind(|| World::new(seed).run()));
-        match result {
-            Ok(Ok(_)) => None,
-            Ok(Err(wrong)) => Some((seed, wrong)),
-            Err(panic) => {
-                let text = panic.downcast_ref::<String>().cloned();
-                Some((seed, text.unwrap_or_else(|| String::from("an assertion failed"))))
-            }
-        }
-    })
+/// The recorded seed shows that a rule is missing. After a change of the simulation, the failure names another seed that does.
+fn assert_found(mutation: Mutation, recorded: u64) {
+    let shows = |seed: &u64| {
+        let result = with_mutation(mutation, || std::panic::catch_unwind(|| World::new(*seed).run()));
+        !matches!(result, Ok(Ok(_)))
+    };
+    assert!(
+        shows(&recorded),
+        "the first seed that shows it: {:?}",
+        (0..SEEDS).find(shows)
+    );
 }
 
 #[test]
 fn a_sync_that_is_skipped_is_found() {
-    assert!(found(Mutation::Disk(Lie::ForgetsSyncs)).is_some());
+    assert_found(Mutation::Disk(Lie::ForgetsSyncs), 2);
 }
 
 #[test]
 fn messages_sent_before_what_they_promise_is_synced_are_found() {
-    assert!(found(Mutation::Disk(Lie::SyncsLate)).is_some());
+    assert_found(Mutation::Disk(Lie::SyncsLate), 266);
 }
 
 #[test]
 fn rows_stored_without_their_entry_are_found() {
-    assert!(found(Mutation::Disk(Lie::LosesApplied)).is_some());
+    assert_found(Mutation::Disk(Lie::LosesApplied), 0);
 }
 
 #[test]
 fn a_stale_epoch_that_completes_a_job_is_found() {
-    assert!(found(Mutation::StaleEpoch).is_some());
+    assert_found(Mutation::StaleEpoch, 5);
 }
 
 #[test]
 fn a_session_number_used_again_is_found() {
-    assert!(found(Mutation::SessionReused).is_some());
+    assert_found(Mutation::SessionReused, 1);
 }
 
 #[test]
 fn a_commit_of_an_aborted_session_is_found() {
-    assert!(found(Mutation::AbortedCommits).is_some());
+    assert_found(Mutation::AbortedCommits, 6);
 }
 
 #[test]
 fn an_occurrence_that_becomes_two_jobs_is_found() {
-    assert!(found(Mutation::OccurrenceTwice).is_some());
+    assert_found(Mutation::OccurrenceTwice, 2);
 }
 
 #[test]
 fn a_commit_that_rests_on_a_moved_slot_is_found() {
-    assert!(found(Mutation::MovedSlots).is_some());
+    assert_found(Mutation::MovedSlots, 3);
 }
 
 #[test]
 fn a_slot_that_is_said_to_be_kept_and_was_not_is_found() {
-    assert!(found(Mutation::Lineage).is_some());
+    assert_found(Mutation::Lineage, 2);
 }
 
 #[test]
 fn a_read_that_no_majority_confirmed_is_found() {
-    assert!(found(Mutation::UnconfirmedReads).is_some());
+    assert_found(Mutation::UnconfirmedReads, 0);
 }

@@ -10,10 +10,10 @@ use super::member::{Around, Member, MemberEvent};
 use super::network::{Event, Network, Place};
 use super::worker::{Worker, WorkerEvent};
 use crate::node::handle::Membership as Change;
-use crate::seeded::Random;
 use crate::state::entry::Time;
 use crate::state::rows::JobState;
 use crate::store::Membership;
+use tresor_testkit::random::Random;
 
 /// How long things go wrong, milliseconds: a few leases.
 const TROUBLE_MS: u64 = 100_000;

@@ -11,7 +11,7 @@ use super::memory::{Loss, Memory};
 use super::rocks::Rocks;
 use super::tables::{Batch, Durability, Family, Tables, View};
 use super::*;
-use crate::seeded::{Random, for_seeds};
+use tresor_testkit::random::{Random, for_seeds};
 
 const STAMP: Stamp = Stamp {
     node: MemberId(1),

@@ -267,6 +267,7 @@ mod tests {
 
     impl Watched {
         async fn watch(&self, bytes: usize) {
+            // Real time: none. Only tests with paused time use this store.
             let now = self.now.fetch_add(1, SeqCst) + 1;
             self.most.fetch_max(now, SeqCst);
             let bytes_now = self.bytes_now.fetch_add(bytes, SeqCst) + bytes;
@@ -399,6 +400,7 @@ mod tests {
 
     impl Slow {
         async fn transfer(&self) {
+            // Real time: none. Only tests with paused time use this store.
             let pace = Pace::default().of_request();
             for _ in 0..self.slices_max {
                 tokio::time::sleep(self.pause).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tresor_vocabulary::ids::random_bytes;
+use tresor_vocabulary::seeded::chunking_key;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::KeyError;
@@ -75,8 +76,8 @@ impl Keyring {
             data: Some(Key::random()),
         };
         Self {
-            id: Key::random(),
-            cut: Some(Key::random()),
+            id: Key(chunking_key()),
+            cut: Some(Key(chunking_key())),
             generations: BTreeMap::from([(Generation(1), first)]),
         }
     }

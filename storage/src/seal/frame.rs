@@ -184,6 +184,8 @@ impl FrameHeader {
         let Some(sealed) = frame.get(FRAME_HEADER..self.length()) else {
             return Err(FormatError::truncated("frame", self.length(), frame.len()));
         };
+        #[cfg(test)]
+        crate::checksummed::add(sealed.len());
         let crc = crc32c::crc32c_append(crc32c::crc32c(&self.before_crc()), sealed);
         if crc == self.crc {
             Ok(())

@@ -531,8 +531,10 @@ mod tests {
         header[16..20].copy_from_slice(&(1_u32 << 20).to_le_bytes());
         header[4..8].copy_from_slice(&99_u32.to_le_bytes());
         pack.extend(header.repeat((8 << 20) / 28));
-        let begun = std::time::Instant::now();
+        let before = crate::checksummed::bytes();
         assert!(!sample.spots(&pack, true, false).is_empty());
-        assert!(begun.elapsed().as_secs() < 20, "{:?}", begun.elapsed());
+        // Checked one by one, the headers would need 275 GB of checksums.
+        let checked = crate::checksummed::bytes() - before;
+        assert!((1 << 20..2 << 30).contains(&checked), "{checked} bytes");
     }
 }

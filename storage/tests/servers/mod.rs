@@ -7,9 +7,10 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tresor_storage::backend::{Secret, StoreConfig};
+use tresor_testkit::wait::Wait;
 
 /// How long a server may take to start on a machine that is busy with other tests.
 const START_TIME_MAX: Duration = Duration::from_secs(120);
@@ -65,6 +66,7 @@ fn folder() -> PathBuf {
 
 /// The program, or `None` after having said by name what is skipped.
 fn find(store: &str, program: &str) -> Option<PathBuf> {
+    tresor_testkit::tier::assert_long(program);
     let path = folder().join(program);
     if path.is_file() {
         return Some(path);
@@ -97,13 +99,12 @@ fn start(command: impl Fn(u16) -> Command) -> Server {
             child: command.spawn().unwrap(),
             address,
         };
-        let began = Instant::now();
+        let wait = Wait::within(START_TIME_MAX).every(Duration::from_millis(50));
         while server.child.try_wait().unwrap().is_none() {
             if TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_ok() {
                 return server;
             }
-            assert!(began.elapsed() < START_TIME_MAX, "{command:?} does not listen");
-            std::thread::sleep(Duration::from_millis(50));
+            wait.block(format!("{command:?} does not listen"));
         }
     }
     panic!("the server ends again and again");

@@ -6,9 +6,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tresor_testkit::wait::Wait;
 
 /// Longest that anything of a daemon may take.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -42,15 +43,8 @@ pub(super) fn size(image: &Path) -> usize {
 }
 
 /// Calls until there is an answer.
-pub(super) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(begun.elapsed() < PATIENCE, "{what} does not come");
-        std::thread::sleep(PAUSE);
-    }
+pub(super) fn eventually<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    Wait::within(PATIENCE).every(PAUSE).poll(what, look)
 }
 
 /// A daemon with its QMP.

@@ -11,7 +11,6 @@ use tresor_coordinator::state::command::{
 };
 use tresor_coordinator::state::entry::Actor;
 use tresor_coordinator::state::{Reply, State};
-use tresor_proto::damage::Damage;
 use tresor_storage::index::{ChunkIndex, MemoryIndex};
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::claim::{self, ListedClaim};
@@ -21,6 +20,7 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, WorkerId};
 use tresor_vocabulary::level::Level;
 use tresor_worker::WorkerError;
+use tresor_worker::agent::port;
 use tresor_worker::backup::{self, BackupDisk, BackupOutcome, BackupRequest, Changes, Effort, Engine, Steering};
 use tresor_worker::control::stores::{can_inherit, check_claims};
 use tresor_worker::control::{Commit, Control, ControlError, OpenSession, Session};
@@ -276,24 +276,6 @@ impl Cluster {
         }
     }
 
-    /// Where damage is known.
-    pub(super) fn damage(&self) -> Arc<Damage> {
-        let vault = self.ground.stage.id();
-        Arc::new(self.log.read(|state| state.known_damage(vault)))
-    }
-
-    /// On what no backup relies: known damage, and packs that are only in stores to which it does not write.
-    fn unreliable(&self) -> Arc<Damage> {
-        let vault = self.ground.stage.id();
-        Arc::new(self.log.read(|state| {
-            let known = state.known_damage(vault);
-            match state.stores().get(&vault) {
-                Some(row) => known.with(&state.only_elsewhere(vault, &row.writing())),
-                None => known,
-            }
-        }))
-    }
-
     /// Begins to back a disk up.
     ///
     /// # Errors
@@ -306,14 +288,15 @@ impl Cluster {
 
         let memory = self.ground.stage.memory.clone();
         let store = how.late.map(|late| Arc::new(LateStore::new(memory, late)));
-        let parents = self
-            .log
-            .read(|state| state.sessions().get(&lease.session.session).unwrap().pins.clone());
-        let vault = self.vault_for(store.as_ref(), &parents);
+        let received = self.received(lease);
+        let port::Work::Backup(work) = received.work else {
+            panic!("the lease is for other work: {:?}", received.work);
+        };
+        let vault = self.vault_for(store.as_ref(), &received.vault);
         let index = relying(&vault, Arc::clone(&self.indexes[how.index]) as _);
-        let parent = match parents.first() {
+        let parent = match work.parent {
             // A parent that cannot be read is no parent.
-            Some(parent) => self.ground.manifest(&vault, item, *parent).await.ok(),
+            Some((parent, _)) => self.ground.manifest(&vault, item, parent).await.ok(),
             None => None,
         };
         let parent = match parent {
@@ -329,14 +312,12 @@ impl Cluster {
                 cluster: Arc::clone(self),
                 vault,
                 lease,
-                findings: self
-                    .log
-                    .read(|state| state.vaults().get(&self.ground.stage.id()).unwrap().findings),
+                findings: received.findings,
                 commit: Arc::clone(&commit),
             }),
             shares: None,
             helpers: Vec::new(),
-            damage: self.unreliable(),
+            damage: received.vault.damage,
         };
         let request = BackupRequest {
             point,

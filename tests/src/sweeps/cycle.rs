@@ -14,17 +14,16 @@ use tresor_coordinator::state::entry::Actor;
 use tresor_coordinator::state::{Reply, State};
 use tresor_storage::backend::Listed;
 use tresor_storage::catalogue::{CATALOGUES_KEPT, Catalogue, CatalogueId, Hidden};
-use tresor_storage::ids::{ClusterId, ListId};
+use tresor_storage::ids::ListId;
 use tresor_storage::vault::{Vault, names};
 use tresor_vocabulary::failure::Kind;
-use tresor_vocabulary::ids::{ItemId, PointId, SessionId, VaultId};
+use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use tresor_worker::WorkerError;
-use tresor_worker::agent::port::sweep::{ItemShare, PaperOf, SweepStep, SweepWork, Swept as Done};
-use tresor_worker::agent::port::{AdoptedPoint, LoggedPoint};
+use tresor_worker::agent::port::sweep::{ItemShare, Swept as Done};
+use tresor_worker::agent::port::{self, AdoptedPoint, LoggedPoint};
 use tresor_worker::backup::Steering;
 use tresor_worker::control::ControlError;
 use tresor_worker::control::catalogue::read_newest;
-use tresor_worker::control::lists::{KnownList, LogLists};
 use tresor_worker::control::stores::check_claims;
 use tresor_worker::sweep::{SweepEngine, SweepPort, run_part};
 
@@ -76,44 +75,6 @@ pub enum Slow {
     Deletes(&'static str),
 }
 
-/// The step of a part.
-fn step(part: SweepPart) -> SweepStep {
-    match part {
-        SweepPart::Alone => SweepStep::Alone,
-        SweepPart::Names => SweepStep::Names,
-        SweepPart::Mark { .. } => SweepStep::Mark,
-        SweepPart::Move { .. } => SweepStep::Move,
-        SweepPart::List => SweepStep::List,
-        SweepPart::Delete => SweepStep::Delete,
-    }
-}
-
-/// What a worker is told of the lists of a vault. A copy job hears of no list that does not count yet.
-pub(super) fn lists(state: &State, vault: VaultId, is_copy: bool) -> LogLists {
-    let Some(row) = state.sweeps().get(&vault) else {
-        return LogLists::default();
-    };
-    let newest = match is_copy {
-        true => row.list.as_ref(),
-        false => row.newest_list(),
-    };
-    let newest = newest.map(|list| KnownList {
-        id: ListId {
-            cluster: ClusterId(list.name.cluster),
-            begin: list.name.begin,
-            session: list.name.session,
-        },
-        number: list.number,
-        counted: list.counted,
-    });
-    LogLists {
-        newest,
-        ended: row.known,
-        uncounted: row.uncounted.clone(),
-        cycle: row.cycle.as_ref().map_or(0, |cycle| cycle.begin),
-    }
-}
-
 /// Points of some items, the newest of each first, and those that were given up. A store names only those of them that it may still show.
 pub(super) fn points_of(state: &State, share: ItemShare, store: Option<u16>) -> Vec<LoggedPoint> {
     let is_of_share = |item: ItemId| {
@@ -150,42 +111,6 @@ pub(super) fn logged(state: &State, point: PointId) -> Option<LoggedPoint> {
         hidden_at: row.hidden.map(|hidden| hidden.to_string()),
         given_up: None,
     })
-}
-
-/// What a worker is told of a part.
-fn work(state: &State, vault: VaultId, part: SweepPart) -> SweepWork {
-    let cycle = state.sweeps().get(&vault).and_then(|row| row.cycle.as_ref()).unwrap();
-    let paper = |begin: u64| {
-        move |(part, session): &(SweepPart, SessionId)| PaperOf {
-            step: step(*part),
-            begin,
-            session: *session,
-        }
-    };
-    let earlier = cycle
-        .marks
-        .iter()
-        .flat_map(|marks| marks.parts.iter().map(paper(marks.begin)));
-    SweepWork {
-        begin: cycle.begin,
-        step: step(part),
-        share: ItemShare {
-            number: part.number(),
-            parts: match part {
-                SweepPart::Mark { .. } => cycle.spec.marks,
-                SweepPart::Move { .. } => cycle.spec.moves,
-                _ => 1,
-            },
-        },
-        open: cycle.open.iter().copied().collect(),
-        papers: earlier.chain(cycle.done.iter().map(paper(cycle.begin))).collect(),
-        ripe: cycle.spec.ripe,
-        young: cycle.spec.young,
-        moves_max: cycle.spec.moves_max,
-        dry: cycle.spec.kind == SweepKind::Dry,
-        urgent: cycle.spec.is_urgent,
-        returned: state.keeps_all(vault),
-    }
 }
 
 /// What a worker says, for the log.
@@ -234,9 +159,9 @@ impl Cluster {
     /// # Panics
     /// If the list cannot be read.
     pub async fn index_hears_of_list(&self, index: usize) {
-        let vault = self.vault_for(None, &[]);
-        if let Some(list) = self.log.read(|state| lists(state, vault.id, false)).newest {
-            let list = list.read(&vault).await.unwrap();
+        let known = self.vault_now();
+        if let Some(list) = known.lists.newest {
+            let list = list.read(&self.vault_for(None, &known)).await.unwrap();
             self.indexes[index].go_by(Some(list));
         }
     }
@@ -256,7 +181,7 @@ impl Cluster {
         if later > 0 {
             return Err(format!("{later} catalogues are newer"));
         }
-        let lists = self.log.read(|state| lists(state, stage.id(), false));
+        let lists = self.vault_now().lists;
         let checked = lists.check(&stage.vault, cluster, session).await;
         checked.map_err(|error| error.to_string())
     }
@@ -298,17 +223,20 @@ impl Cluster {
     /// # Errors
     /// If the log gives no lease.
     pub fn begins_part(self: &Arc<Self>, part: SweepPart, slow: Slow) -> Result<Part, Refused> {
-        let id = self.ground.stage.id();
-        let begin = self.log.read(|state| lists(state, id, false).cycle);
+        let begin = self.vault_now().lists.cycle;
         let lease = self.begins_job(Work::Sweep { begin, part })?;
-        let (lists, work) = self.log.read(|state| (lists(state, id, false), work(state, id, part)));
+        let received = self.received(lease);
+        let port::Work::Sweep(work) = received.work else {
+            panic!("the lease is for other work: {:?}", received.work);
+        };
+        let lists = received.vault.lists.clone();
 
         let memory = self.ground.stage.memory.clone();
         let store = match slow {
             Slow::Deletes(folder) => Some(Arc::new(LateStore::new(memory, Late::Deletes(folder)))),
             Slow::Nothing | Slow::Finds | Slow::Catalogue => None,
         };
-        let vault = self.vault_for(store.as_ref(), &[]);
+        let vault = self.vault_for(store.as_ref(), &received.vault);
         let gate = Arc::new(Gate::new(false));
         let engine = SweepEngine {
             port: Arc::new(Port {
@@ -324,7 +252,7 @@ impl Cluster {
             claim: self.claim,
             session: lease.session,
             list: lists.newest,
-            damage: self.damage(),
+            damage: received.vault.damage,
             spill: std::env::temp_dir(),
             effort: EFFORT,
         };
@@ -351,7 +279,7 @@ impl Cluster {
     /// Why a part failed.
     pub async fn does_next(self: &Arc<Self>) -> Result<(), String> {
         let vault = self.ground.stage.id();
-        let begin = self.log.read(|state| lists(state, vault, false).cycle);
+        let begin = self.vault_now().lists.cycle;
         match self.due() {
             Due::Nothing | Due::Waits => {}
             Due::Ends => {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tresor_coordinator::rpc::agent::lease::list_name;
 use tresor_coordinator::state::State;
 use tresor_coordinator::state::command::{Examination, Outcome, StoreTask, Work};
 use tresor_proto::damage::{Damage, FrameAt, Span};
@@ -16,18 +17,18 @@ use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::{Vault, names};
 use tresor_storage::verify::{self, Target};
 use tresor_vocabulary::counts::Counts;
-use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::rule::{Rule, holds};
+use tresor_worker::agent::port::LeaseVault;
 use tresor_worker::agent::port::sweep::ItemShare;
 use tresor_worker::control::ControlError;
 use tresor_worker::control::lists::was_let_go;
 use tresor_worker::control::stores::set_back;
 
 use super::cluster::{Cluster, Ground};
-use super::cycle::{lists, points_of};
+use super::cycle::points_of;
 use super::late::OldListing;
-use super::stores::pack_id;
+
 use crate::random::Random;
 
 /// What goes wrong in a store for a while.
@@ -162,10 +163,11 @@ impl Ground {
 }
 
 /// The newest pack that each store has by the log.
-fn newest_packs(state: &State, vault: VaultId) -> Vec<(u16, PackId)> {
-    let row = state.stores().get(&vault);
-    let stores = row.into_iter().flat_map(|row| &row.stores);
-    let newest = stores.filter_map(|(number, store)| Some((*number, pack_id(store.last?))));
+fn newest_packs(known: &LeaseVault) -> Vec<(u16, PackId)> {
+    let newest = known
+        .stores
+        .iter()
+        .filter_map(|store| Some((store.number, store.last?)));
     newest.collect()
 }
 
@@ -196,9 +198,8 @@ impl Cluster {
         let Some(copies) = vault.copies().filter(|_| holds(Rule::Newest)) else {
             return Ok(());
         };
-        let (newest, list) = self
-            .log
-            .read(|state| (newest_packs(state, vault.id), lists(state, vault.id, false).newest));
+        let known = self.vault_now();
+        let (newest, list) = (newest_packs(&known), known.lists.newest);
         for (store, pack) in set_back(copies, &newest).await {
             let error = ControlError::SetBack { store, pack };
             let there = vault.in_store(self.ground.backend(store));
@@ -215,10 +216,12 @@ impl Cluster {
     /// # Panics
     /// If the newest list of packs cannot be read.
     pub async fn would_notice(&self, store: u16, objects: &BTreeMap<String, Bytes>) -> bool {
-        let vault = self.vault_for(None, &[]);
-        let (newest, list) = self
-            .log
-            .read(|state| (newest_packs(state, vault.id), lists(state, vault.id, true).newest));
+        let known = self.vault_now();
+        let vault = self.vault_for(None, &known);
+        // A copy job hears of no list that does not count yet.
+        let counts = |state: &State| state.sweeps().get(&vault.id)?.list.as_ref().map(list_name);
+        let list = self.log.read(counts);
+        let (newest, list) = (newest_packs(&known), self.vault_with(list).lists.newest);
         let Some((_, pack)) = newest.into_iter().find(|(number, _)| *number == store) else {
             return false;
         };

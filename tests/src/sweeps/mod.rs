@@ -11,6 +11,7 @@ mod cluster;
 mod cycle;
 mod faults;
 mod late;
+mod lease;
 mod log;
 mod stores;
 mod takeover;

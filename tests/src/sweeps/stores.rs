@@ -20,16 +20,16 @@ use tresor_storage::vault::{Vault, VaultReader, names};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 use tresor_worker::WorkerError;
-use tresor_worker::agent::port::store::{Copied, OwedRow, Reached, StoreStanding, VaultStore};
+use tresor_worker::agent::port::store::{Copied, OwedRow, StoreStanding, StoreWork};
 use tresor_worker::agent::port::sweep::ItemShare;
-use tresor_worker::agent::port::{AdoptedPoint, LoggedPoint};
+use tresor_worker::agent::port::{self, AdoptedPoint, LeaseVault, LoggedPoint};
 use tresor_worker::backup::Steering;
 use tresor_worker::control::ControlError;
 use tresor_worker::copies::{CopyEngine, CopyPort, run_copy};
 use tresor_worker::index::Relying;
 
 use super::cluster::{Cluster, Lease, first_of};
-use super::cycle::{lists, logged, points_of};
+use super::cycle::{logged, points_of};
 use super::faults::Place;
 use super::late::{Gate, LateStore};
 use super::log::Refused;
@@ -90,38 +90,6 @@ pub(super) fn pack_id(name: PackName) -> PackId {
     PackId::new(writer, name.pack)
 }
 
-/// What a worker is told of the store to which it copies.
-fn told(state: &State, vault: VaultId, number: u16) -> (VaultStore, Reached) {
-    let row = state.stores().get(&vault).unwrap();
-    let store = &row.stores[&number];
-    let told = VaultStore {
-        number,
-        url: store.url.clone(),
-        region: store.region.clone(),
-        is_direct: row.writing().contains(&number),
-        standing: match store.heard {
-            _ if store.counts() => StoreStanding::Counts,
-            _ if !store.takes() => StoreStanding::Drained,
-            None => StoreStanding::New,
-            Some(_) => StoreStanding::Doubted,
-        },
-        since: store.stands_since(),
-        is_away: store.away.is_some(),
-        last: store.last.map(pack_id),
-        has_parent: false,
-        damage: Arc::new(store.damage.clone()),
-        relays: Vec::new(),
-        is_needed: false,
-    };
-    let reached = Reached {
-        done: store.done,
-        level: store.level,
-        passed: store.passed,
-        swept: store.swept,
-    };
-    (told, reached)
-}
-
 /// The next rows that a store lacks after an entry, `max` at most.
 fn owed(state: &State, (vault, store): (VaultId, u16), after: u64, max: usize) -> Vec<OwedRow> {
     let rows = state.owed_to(vault, store, after).take(max);
@@ -165,42 +133,35 @@ fn said(copied: &Copied) -> LogCopied {
 }
 
 impl Cluster {
-    /// The vault as workers open it for one attempt. `parents` are the points from which this one inherits. The first store may hear something late.
-    pub(super) fn vault_for(&self, late: Option<&Arc<LateStore>>, parents: &[PointId]) -> Arc<Vault> {
+    /// The vault as workers open it for one attempt. The first store may hear something late.
+    pub(super) fn vault_for(&self, late: Option<&Arc<LateStore>>, known: &LeaseVault) -> Arc<Vault> {
         let (ground, vault) = (&self.ground, &self.ground.stage.vault);
         let backend = |number: u16| match late.filter(|_| number == FIRST_STORE) {
             Some(store) => Arc::clone(store) as Arc<dyn Backend>,
             None => ground.backend(number),
         };
-        let copies = self.log.read(|state| {
-            let row = state.stores().get(&vault.id)?;
-            let writing = row.writing();
-            let staying = row.stores.iter().filter(|(_, store)| store.stays());
-            let members = staying.map(|(number, store)| Member {
-                number: *number,
-                backend: backend(*number),
-                writes: writing.contains(number) && store.counts(),
-            });
-            let members: Vec<Member> = members.collect();
-            let written = members.iter().filter(|member| member.writes);
-            let anchor = written.map(|member| member.number).max_by_key(|number| {
-                let has_parents = parents
-                    .iter()
-                    .all(|parent| state.is_whole_in(vault.id, *number, *parent));
-                (has_parents, *number == row.main, Reverse(*number))
-            });
-            Some(Copies::new(
-                members,
-                row.main,
-                anchor.unwrap_or(row.main),
-                Arc::default(),
-            ))
-        });
         let first = vault.in_store(backend(FIRST_STORE));
-        Arc::new(match copies {
-            Some(copies) => first.in_copies(Arc::new(copies)),
-            None => first,
-        })
+        let Some(main) = known.stores.iter().find(|store| store.url == known.url) else {
+            return Arc::new(first);
+        };
+        let staying = known
+            .stores
+            .iter()
+            .filter(|store| store.standing != StoreStanding::Going);
+        let members = staying.clone().map(|store| Member {
+            number: store.number,
+            backend: backend(store.number),
+            writes: store.is_written(),
+        });
+        let written = staying.filter(|store| store.is_written());
+        let anchor = written.max_by_key(|store| (store.has_parent, store.number == main.number, Reverse(store.number)));
+        let copies = Copies::new(
+            members.collect(),
+            main.number,
+            anchor.unwrap_or(main).number,
+            Arc::default(),
+        );
+        Arc::new(first.in_copies(Arc::new(copies)))
     }
 
     /// Adds a store to the vault, and copies to it what there is. Returns its number.
@@ -245,14 +206,20 @@ impl Cluster {
     pub fn begins_copy(self: &Arc<Self>, store: u16, rows: usize) -> Result<Copying, Refused> {
         let task = StoreTask::Copy;
         let lease = self.begins_job(Work::Store { store, task })?;
-        let id = self.ground.stage.id();
-        let (known, (place, from), keeps) = self
-            .log
-            .read(|state| (lists(state, id, true), told(state, id, store), state.keeps_all(id)));
+        let received = self.received(lease);
+        let port::Work::Store(StoreWork {
+            task: port::store::StoreTask::Copy { from, keeps },
+            ..
+        }) = received.work
+        else {
+            panic!("the lease is for other work: {:?}", received.work);
+        };
+        let known = received.vault.lists.clone();
+        let place = received.vault.stores.iter().find(|place| place.number == store);
         let gate = Arc::new(Gate::new(false));
         let engine = CopyEngine {
-            vault: self.vault_for(None, &[]),
-            store: place,
+            vault: self.vault_for(None, &received.vault),
+            store: place.unwrap().clone(),
             from,
             keeps,
             port: Arc::new(Port {
@@ -266,7 +233,7 @@ impl Cluster {
             keys: self.ground.stage.keys.clone(),
             session: lease.session,
             list: known.newest,
-            damage: self.damage(),
+            damage: received.vault.damage,
             spill: std::env::temp_dir(),
         };
         let cluster = self.claim.cluster;

@@ -40,6 +40,7 @@ pub(crate) fn image_folder() -> Option<PathBuf> {
 
 /// The same, where QEMU can run it. Otherwise the story is named.
 pub(crate) fn image_or_skipped(story: &str) -> Option<PathBuf> {
+    tresor_testkit::tier::assert_long("the image that reads files");
     let has_qemu = Command::new("qemu-system-x86_64").arg("--version").output().is_ok();
     let why = match image_folder() {
         Some(folder) if has_qemu => return Some(folder),
@@ -250,7 +251,7 @@ async fn assert_windows(point: &OpenPoint) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_whose_power_was_cut_gives_all_files_as_they_were() {
+async fn long_a_machine_whose_power_was_cut_gives_all_files_as_they_were() {
     let Some(image) = image_or_skipped("files of a machine whose power was cut") else {
         return;
     };

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -15,6 +15,8 @@ use tresor_proto::token::{ApiToken, JoinToken};
 use tresor_proto::v1;
 use tresor_proto::v1::admin_client::AdminClient;
 use tresor_storage::bounds::SEGMENT;
+use tresor_testkit::wait::Wait;
+use tresor_testkit::wait::limit;
 use tresor_tests::random::Random;
 use tresor_vocabulary::ids::random_bytes;
 use tresor_worker::agent::{self, AgentConfig, Membership};
@@ -45,7 +47,10 @@ pub(crate) struct Worker {
 impl Worker {
     pub(crate) async fn stop(self) {
         self.stop.cancel();
-        tokio::time::timeout(PATIENCE, self.running).await.unwrap().unwrap();
+        tokio::time::timeout(limit(PATIENCE), self.running)
+            .await
+            .unwrap()
+            .unwrap();
     }
 }
 
@@ -177,7 +182,7 @@ impl Cluster {
 
     /// Waits until an attempt of a job has ended badly.
     pub(crate) async fn failing(&self, id: u64) -> v1::Job {
-        let begin = Instant::now();
+        let wait = Wait::begin().every(Duration::from_millis(50));
         loop {
             let request = self.ask(v1::GetJobRequest { id });
             let now = self.admin.clone().get_job(request).await.unwrap().into_inner();
@@ -185,14 +190,13 @@ impl Cluster {
                 return now;
             }
             assert_ne!(now.state, "done", "{now:?}");
-            assert!(begin.elapsed() < PATIENCE, "{now:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            wait.tick(format!("{now:?}")).await;
         }
     }
 
     /// Waits for the good end of a job.
     pub(crate) async fn done(&self, job: v1::Job) -> v1::Job {
-        let begin = Instant::now();
+        let wait = Wait::begin().every(Duration::from_millis(50));
         loop {
             let request = self.ask(v1::GetJobRequest { id: job.id });
             let now = self.admin.clone().get_job(request).await.unwrap().into_inner();
@@ -201,8 +205,7 @@ impl Cluster {
                 "failed" | "cancelled" => panic!("{:?}", now.attempts),
                 _ => {}
             }
-            assert!(begin.elapsed() < PATIENCE, "{now:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            wait.tick(format!("{now:?}")).await;
         }
     }
 
@@ -254,7 +257,10 @@ impl Cluster {
 
     pub(crate) async fn stop(self) {
         self.stop.cancel();
-        tokio::time::timeout(PATIENCE, self.serving).await.unwrap().unwrap();
+        tokio::time::timeout(limit(PATIENCE), self.serving)
+            .await
+            .unwrap()
+            .unwrap();
     }
 }
 
@@ -282,13 +288,14 @@ pub(crate) async fn serve(folder: Folder, address: &str) -> (CancellationToken, 
             .await
             .unwrap();
     });
-    tokio::time::timeout(PATIENCE, ready).await.unwrap().unwrap();
+    tokio::time::timeout(limit(PATIENCE), ready).await.unwrap().unwrap();
     (stop, serving)
 }
 
-/// A port that was free a moment ago.
+/// A free port on a loopback address that no other test uses, so the port stays free.
 pub(crate) fn free_address() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let ip = crate::processes::cluster::Place::loopback(200).ip;
+    let listener = std::net::TcpListener::bind((ip, 0)).unwrap();
     listener.local_addr().unwrap().to_string()
 }
 

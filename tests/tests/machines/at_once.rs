@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use bytes::{Bytes, BytesMut};
+use tresor_testkit::wait::Wait;
+use tresor_testkit::wait::limit;
 use tresor_tests::machine::ByHand;
 use tresor_worker::live::hypervisor::Pulled;
 
@@ -57,7 +59,7 @@ impl Story {
     async fn start_at_once(&self, name: &str, point: &str) -> v1::Job {
         let request = self.cluster.ask(start(&self.cluster, name, point));
         let started = self.cluster.admin.clone().start_restore(request).await;
-        let runs = tokio::time::timeout(PATIENCE, self.host.until_runs(name));
+        let runs = tokio::time::timeout(limit(PATIENCE), self.host.until_runs(name));
         runs.await.unwrap();
         started.unwrap().into_inner()
     }
@@ -68,33 +70,31 @@ impl Story {
 
     /// Waits until an image names what is below it, or does not.
     async fn until_it_needs_more(&self, image: &Path, needs: bool) {
-        let begun = Instant::now();
+        let wait = Wait::begin().every(PAUSE);
         loop {
             let head = std::fs::read(image).unwrap();
             if head[8..16].iter().any(|byte| *byte != 0) == needs {
                 return;
             }
-            assert!(begun.elapsed() < PATIENCE, "{}: {needs}", image.display());
-            tokio::time::sleep(PAUSE).await;
+            wait.tick(format!("{}: {needs}", image.display())).await;
         }
     }
 
     /// Waits until QEMU has moved all data into the images of a machine. They stand on the point still.
     async fn until_moved(&self, name: &str) {
-        let begun = Instant::now();
+        let wait = Wait::begin().every(PAUSE);
         for disk in ["vda", "vdb"] {
             let image = self.image(name, disk);
             let pulled = || self.host.pulled(self.host.id(name), image.to_str().unwrap());
             while pulled().await.unwrap() != Some(Pulled::All) {
-                assert!(begun.elapsed() < PATIENCE, "{}", image.display());
-                tokio::time::sleep(PAUSE).await;
+                wait.tick(format!("{}", image.display())).await;
             }
         }
     }
 
     /// Gives a job up: somebody cancels it until nobody hears of its worker any more.
     async fn give_up(&self, id: u64) {
-        let begun = Instant::now();
+        let wait = Wait::begin().every(10 * PAUSE);
         loop {
             let request = self.cluster.ask(v1::CancelJobRequest {
                 idempotency_key: key(),
@@ -104,8 +104,7 @@ impl Story {
             if cancelled.is_ok_and(|job| job.get_ref().state == "cancelled") {
                 return;
             }
-            assert!(begun.elapsed() < PATIENCE, "its worker is gone");
-            tokio::time::sleep(10 * PAUSE).await;
+            wait.tick("its worker is gone").await;
         }
     }
 
@@ -190,7 +189,7 @@ impl Story {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_works_before_its_disks_are_there() {
+async fn long_a_machine_works_before_its_disks_are_there() {
     let (story, point, moment) = Story::with_point().await;
     let job = story.start_at_once("copy", &point).await;
     assert!(story.host.now("copy").await == moment, "the guest sees its point");
@@ -199,10 +198,9 @@ async fn a_machine_works_before_its_disks_are_there() {
     guest.stop().await;
     assert_eq!(done.report.unwrap().disks.len(), 2);
     story.assert_complete("copy", job).await;
-    let begun = Instant::now();
+    let wait = Wait::begin().every(PAUSE);
     while story.servers.count() > 0 {
-        assert!(begun.elapsed() < PATIENCE, "nothing needs the point any more");
-        tokio::time::sleep(PAUSE).await;
+        wait.tick("nothing needs the point any more").await;
     }
 
     // Its disks are those of a machine now, and nobody restores them by leaving them as they are.
@@ -218,7 +216,7 @@ async fn a_machine_works_before_its_disks_are_there() {
 
 /// The process that serves the point may die just when QEMU connects to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_does_not_start_is_started_again_by_the_same_attempt() {
+async fn long_a_machine_that_does_not_start_is_started_again_by_the_same_attempt() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     write(&story.host, "web", &[SIZE], &mut Random::seeded(16)).await;
     let point = story.back_up("web").await.point;
@@ -233,7 +231,7 @@ async fn a_machine_that_does_not_start_is_started_again_by_the_same_attempt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_loses_nothing_whoever_dies() {
+async fn long_a_guest_loses_nothing_whoever_dies() {
     let (mut story, point, _) = Story::with_point().await;
     for victim in VICTIMS {
         let name = format!("{victim:?}");
@@ -244,7 +242,6 @@ async fn a_guest_loses_nothing_whoever_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "it takes minutes, so `make test-long` runs it"]
 async fn long_a_guest_loses_nothing_whoever_dies_at_any_moment() {
     const ROUNDS: usize = 40;
     let (mut story, point, _) = Story::with_point().await;
@@ -262,7 +259,7 @@ async fn long_a_guest_loses_nothing_whoever_dies_at_any_moment() {
 
 /// At the end QEMU has moved all data, and has in memory where they are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_dies_at_the_end_of_the_move_can_be_started_at_once() {
+async fn long_a_machine_that_dies_at_the_end_of_the_move_can_be_started_at_once() {
     let (story, point, moment) = Story::with_point().await;
     let job = story.start_at_once("copy", &point).await;
     story.host.trouble("copy", Trouble::KeepsMemory).await;
@@ -277,7 +274,7 @@ async fn a_machine_that_dies_at_the_end_of_the_move_can_be_started_at_once() {
 
 /// `virsh blockpull` has QEMU forget what an image stands on, before it has written where the image's data are.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn disks_that_have_let_their_point_go_too_early_get_it_again() {
+async fn long_disks_that_have_let_their_point_go_too_early_get_it_again() {
     let (story, point, moment) = Story::with_point().await;
     let job = story.start_at_once("copy", &point).await;
     story.host.trouble("copy", Trouble::KeepsMemory).await;
@@ -310,7 +307,7 @@ async fn disks_that_have_let_their_point_go_too_early_get_it_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_same_restore_goes_on_with_a_machine_whose_job_was_given_up() {
+async fn long_the_same_restore_goes_on_with_a_machine_whose_job_was_given_up() {
     let (mut story, point, _) = Story::with_point().await;
     let given_up = story.start_at_once("copy", &point).await;
     // So its disks need the point for longer than their worker is there.
@@ -345,15 +342,14 @@ async fn without_libvirt() -> (Cluster, Worker, Servers, Vec<u8>) {
 
 /// Waits until a job is so.
 async fn until(cluster: &Cluster, id: u64, is_so: impl Fn(&v1::Job) -> bool) -> v1::Job {
-    let begun = Instant::now();
+    let wait = Wait::begin().every(PAUSE);
     loop {
         let request = cluster.ask(v1::GetJobRequest { id });
         let job = cluster.admin.clone().get_job(request).await.unwrap().into_inner();
         if is_so(&job) {
             return job;
         }
-        assert!(begun.elapsed() < PATIENCE, "{job:?}");
-        tokio::time::sleep(PAUSE).await;
+        wait.tick(format!("{job:?}")).await;
     }
 }
 
@@ -367,7 +363,7 @@ fn traced(folder: &Path) -> Vec<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_without_libvirt_loses_no_write_while_its_job_says_how_far_its_disk_is() {
+async fn long_a_machine_without_libvirt_loses_no_write_while_its_job_says_how_far_its_disk_is() {
     /// The guest reads so much here and there, as machines do when they boot.
     const READ: usize = 100 << 10;
     const APART: usize = 512 << 10;

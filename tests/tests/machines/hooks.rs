@@ -46,7 +46,7 @@ async fn a_hook_runs_before_the_guest_is_frozen_and_after_it_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hook_that_fails_prevents_the_backup_unless_it_may_fail() {
+async fn long_a_hook_that_fails_prevents_the_backup_unless_it_may_fail() {
     if !geteuid().is_root() {
         return;
     }

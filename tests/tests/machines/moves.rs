@@ -18,7 +18,7 @@ fn workers(job: &v1::Job) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_waits_for_a_migration_and_never_ends_it() {
+async fn long_a_backup_waits_for_a_migration_and_never_ends_it() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
     host.set_other_job("web", Some(MIGRATION)).await;
@@ -47,7 +47,7 @@ async fn a_backup_waits_for_a_migration_and_never_ends_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_has_moved_is_backed_up_on_its_new_host() {
+async fn long_a_machine_that_has_moved_is_backed_up_on_its_new_host() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let random = &mut Random::seeded(24);
     write(&story.host, "web", &[SIZE], random).await;

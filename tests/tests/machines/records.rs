@@ -11,7 +11,7 @@ use crate::in_process::key;
 const PAGE: usize = 4096;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_machine_that_is_off_keeps_its_record_of_changes() {
+async fn long_a_machine_that_is_off_keeps_its_record_of_changes() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
     let random = &mut Random::seeded(6);
@@ -40,7 +40,7 @@ async fn a_machine_that_is_off_keeps_its_record_of_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_of_an_image_that_was_put_back_is_backed_up_as_it_is() {
+async fn long_a_copy_of_an_image_that_was_put_back_is_backed_up_as_it_is() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
     let random = &mut Random::seeded(7);
@@ -62,7 +62,7 @@ async fn a_copy_of_an_image_that_was_put_back_is_backed_up_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_record_that_libvirt_knows_nothing_of_is_removed() {
+async fn long_a_broken_record_that_libvirt_knows_nothing_of_is_removed() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
     story.back_up("web").await;
@@ -80,7 +80,7 @@ async fn a_broken_record_that_libvirt_knows_nothing_of_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_useless_record_that_libvirt_knows_nothing_of_is_removed() {
+async fn long_a_useless_record_that_libvirt_knows_nothing_of_is_removed() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     let host = &story.host;
     story.back_up("web").await;
@@ -142,7 +142,7 @@ async fn a_record_of_changes_that_was_wrong_is_found_and_trusted_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_item_that_names_its_disks_becomes_a_machine_and_keeps_what_it_has() {
+async fn long_an_item_that_names_its_disks_becomes_a_machine_and_keeps_what_it_has() {
     let story = Story::unprotected(&[("web", &[SIZE])]).await;
     let host = &story.host;
     let random = &mut Random::seeded(10);

@@ -1,19 +1,18 @@
 //! Random rounds against a plain model. Anything happens to the machine, to its bitmaps, to the worker and to the scratch space, between backups and while one
 //! runs. Each point has the disks of its moment, and each disk is read in full only where its record of changes was lost.
 //!
-//! `TRESOR_SEED` replays the rounds. `TRESOR_ROUNDS=500` makes so many of them. nextest ends a test after five minutes, so run long ones by
-//! `cargo test -p tresor-tests --test integration machines::rounds`.
+//! `TRESOR_SEED` replays the rounds. `TRESOR_ROUNDS=500` makes so many of them.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tresor_proto::v1;
 use tresor_storage::bounds::SEGMENT;
+use tresor_testkit::wait::Wait;
 use tresor_tests::machine::Trouble;
-use tresor_tests::random::{Random, Replay, replayed_seed};
+use tresor_tests::random::{Random, Replay, seed};
 
 use super::{Guest, PAUSE, Story, until_begun, until_free, write};
-use crate::in_process::PATIENCE;
 
 const WEB: &str = "web";
 /// Sectors of the smallest and of the largest disk. Most disks end within a segment.
@@ -77,7 +76,7 @@ fn size(random: &mut Random) -> usize {
 
 /// Half of the rounds, with so many disks at first.
 async fn play(disks: usize) {
-    let seed = replayed_seed().unwrap_or(disks as u64);
+    let seed = seed(disks as u64);
     let _replay = Replay(seed);
     let rounds: u32 = std::env::var("TRESOR_ROUNDS").map_or(30, |rounds| rounds.parse().unwrap());
     let mut random = Random::seeded(seed);
@@ -105,12 +104,12 @@ async fn play(disks: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_happens_every_point_has_the_disk_of_its_moment() {
+async fn long_whatever_happens_every_point_has_the_disk_of_its_moment() {
     Box::pin(play(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_happens_every_point_has_all_eight_disks_of_its_moment() {
+async fn long_whatever_happens_every_point_has_all_eight_disks_of_its_moment() {
     Box::pin(play(8)).await;
 }
 
@@ -218,7 +217,7 @@ impl Rounds {
 
     /// The job when it is done. If its first attempt has failed, that of another one: the next attempt would come only after half a minute.
     async fn settle(&self, job: v1::Job) -> v1::Job {
-        let begun = Instant::now();
+        let wait = Wait::begin().every(PAUSE);
         loop {
             let now = self.story.job(job.id).await;
             if now.state == "done" {
@@ -227,8 +226,7 @@ impl Rounds {
             if now.attempts.iter().any(|attempt| !attempt.kind.is_empty()) {
                 break;
             }
-            assert!(begun.elapsed() < PATIENCE, "{now:?}");
-            tokio::time::sleep(PAUSE).await;
+            wait.tick(format!("{now:?}")).await;
         }
         until_free(&self.story.host, WEB).await;
         self.story.cancel(job.id).await;

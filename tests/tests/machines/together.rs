@@ -44,7 +44,7 @@ impl Story {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machines_of_two_hosts_are_backed_up_as_they_were_at_one_moment() {
+async fn long_machines_of_two_hosts_are_backed_up_as_they_were_at_one_moment() {
     let story = Story::unprotected(&[("app", &[SIZE]), ("web", &[SIZE]), ("old", &[SIZE])]).await;
     story.host.power_off("old").await;
     let other = Host::new(&[("db", &[SIZE])]).await;

@@ -38,7 +38,6 @@ fn file_of(disk: &Path, file: &str) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "it takes minutes, so `make test-long` runs it"]
 fn long_a_real_guest_starts_before_its_disks_are_there() {
     let Some(host) = Host::or_skipped("a real guest starts before its disks are there") else {
         return;

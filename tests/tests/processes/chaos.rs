@@ -218,6 +218,7 @@ impl Chaos {
                 job.state != "done"
             });
             assert!(begun.elapsed() < ROUND, "these backups did not end: {open:?}");
+            // Real time: only long tests play rounds.
             std::thread::sleep(Duration::from_millis(50));
         }
         self.mend(Instant::now() + Duration::from_secs(3600));
@@ -366,8 +367,8 @@ fn tell(mut chaos: Chaos, seed: u64, rounds: u64, all: &[Fault]) {
 }
 
 #[test]
-fn everything_that_counts_restores_whatever_happens_to_workers_and_leaders() {
-    let seed = number("TRESOR_SEED", 1);
+fn long_everything_that_counts_restores_whatever_happens_to_workers_and_leaders() {
+    let seed = tresor_testkit::random::seed(1);
     let rounds = number("TRESOR_CHAOS_ROUNDS", ROUNDS);
     let chaos = begin(Cluster::start_paced(COORDINATORS, Pace::Short), None, seed);
     let all = [
@@ -382,8 +383,8 @@ fn everything_that_counts_restores_whatever_happens_to_workers_and_leaders() {
 }
 
 #[test]
-fn everything_that_counts_restores_whichever_links_are_cut() {
-    let seed = number("TRESOR_SEED", 1);
+fn long_everything_that_counts_restores_whichever_links_are_cut() {
+    let seed = tresor_testkit::random::seed(1);
     let rounds = number("TRESOR_CHAOS_ROUNDS", ROUNDS);
     let Some(network) = Network::or_skipped(COORDINATORS + WORKERS, "links that are cut while backups go on") else {
         return;

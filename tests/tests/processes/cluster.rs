@@ -53,13 +53,15 @@ pub(crate) enum Pace {
     Quick,
     /// Less, by [`FASTER`], also for leases. This is for tests that let many leases run out.
     Short,
+    /// As [`Self::Quick`], but leases outlast the test. Clusters of the gate have this pace.
+    Endless,
 }
 
 impl Pace {
     /// A time of a lease in production, at this pace.
     pub(crate) fn of(self, real: Duration) -> Duration {
         match self {
-            Self::Real | Self::Quick => real,
+            Self::Real | Self::Quick | Self::Endless => real,
             Self::Short => real / FASTER,
         }
     }
@@ -678,8 +680,9 @@ impl Node {
         if self.pace != Pace::Real {
             command.env("TRESOR_TEST_FASTER", FASTER.to_string());
         }
-        if self.pace == Pace::Quick {
-            command.env("TRESOR_TEST_WHOLE_LEASES", "yes");
+        if matches!(self.pace, Pace::Quick | Pace::Endless) {
+            let length = if self.pace == Pace::Quick { "yes" } else { "long" };
+            command.env("TRESOR_TEST_WHOLE_LEASES", length);
         }
         self.process = Some(Process::start(command, &self.log));
     }

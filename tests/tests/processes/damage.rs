@@ -167,7 +167,7 @@ fn cut(folder: &Path, is_meant: impl Fn(&str) -> bool) {
 }
 
 #[test]
-fn an_index_that_is_damaged_or_old_costs_duplicates_until_it_is_made_anew() {
+fn long_an_index_that_is_damaged_or_old_costs_duplicates_until_it_is_made_anew() {
     let mut story = Story::begin(Pace::Quick);
     story.clone_on("w1");
     story.assert_knows("nothing is wrong");
@@ -233,7 +233,7 @@ fn an_index_that_is_damaged_or_old_costs_duplicates_until_it_is_made_anew() {
 }
 
 #[test]
-fn checkpoints_that_are_old_or_damaged_leave_nothing_out_and_bring_nothing_wrong() {
+fn long_checkpoints_that_are_old_or_damaged_leave_nothing_out_and_bring_nothing_wrong() {
     let mut story = Story::begin(Pace::Quick);
     story.clone_on("w1");
     story.assert_knows("nothing is wrong");
@@ -294,7 +294,7 @@ fn checkpoints_that_are_old_or_damaged_leave_nothing_out_and_bring_nothing_wrong
 }
 
 #[test]
-fn an_owner_that_believes_that_it_still_owns_is_asked_again_elsewhere() {
+fn long_an_owner_that_believes_that_it_still_owns_is_asked_again_elsewhere() {
     const BIG: usize = 192 << 20;
     let mut story = Story::begin(Pace::Short);
     story.clone_on("w1");

@@ -27,7 +27,7 @@ pub(super) fn disk(cluster: &Cluster, files: &[(&str, &str)]) -> Vec<u8> {
 }
 
 #[test]
-fn a_worker_hands_single_files_over_also_after_it_was_killed() {
+fn long_a_worker_hands_single_files_over_also_after_it_was_killed() {
     if image_or_skipped("files in a cluster").is_none() {
         return;
     }

@@ -88,7 +88,7 @@ fn times_whole(cluster: &Cluster, worker: &str) -> usize {
 }
 
 #[test]
-fn a_worker_that_is_started_on_a_full_disk_holds_up_nobody_and_finds_what_it_did_not_keep() {
+fn long_a_worker_that_is_started_on_a_full_disk_holds_up_nobody_and_finds_what_it_did_not_keep() {
     let mut cluster = Cluster::start(1);
     let Some(disk) = SmallDisk::or_skipped(cluster.path("w2"), SMALL, "a worker whose disk is full") else {
         return;
@@ -173,7 +173,7 @@ impl Home<'_> {
 }
 
 #[test]
-fn a_store_without_a_free_byte_is_freed() {
+fn long_a_store_without_a_free_byte_is_freed() {
     let folder = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL, "a store without a free byte") else {
         return;
@@ -203,7 +203,7 @@ fn a_store_without_a_free_byte_is_freed() {
 }
 
 #[test]
-fn a_store_that_takes_no_more_backups_frees_itself() {
+fn long_a_store_that_takes_no_more_backups_frees_itself() {
     let folder = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::or_skipped(folder.path().join("store"), SMALL, "a store that is full") else {
         return;
@@ -228,7 +228,7 @@ fn a_store_that_takes_no_more_backups_frees_itself() {
 }
 
 #[test]
-fn a_home_on_a_disk_without_a_byte_left_frees_its_space() {
+fn long_a_home_on_a_disk_without_a_byte_left_frees_its_space() {
     let folder = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::or_skipped(folder.path().join("disk"), HOME, "a home whose disk is full") else {
         return;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tresor_testkit::wait::Wait;
 
 use super::program::{Process, Ran, program, show_log};
 
@@ -42,6 +43,7 @@ impl Drop for Host {
         if let Some(first) = child_of(self.init.id()) {
             let _ = kill(first, Signal::SIGKILL);
             let begun = Instant::now();
+            // Real time: cleanup, which asserts nothing.
             while self.init.ended().is_none() && begun.elapsed() < Duration::from_secs(10) {
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -61,17 +63,12 @@ fn child_of(process: u32) -> Option<Pid> {
 
 /// Asks again until there is an answer. Each look at a machine takes time of the processor that the machine needs, so there are few.
 pub(super) fn until_the_host<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+    let wait = Wait::within(BOOT_MAX).every(Duration::from_millis(500));
     loop {
         if let Some(seen) = look() {
             return seen;
         }
-        assert!(
-            begun.elapsed() < BOOT_MAX,
-            "waited {} s for this: {what}",
-            BOOT_MAX.as_secs()
-        );
-        std::thread::sleep(Duration::from_millis(500));
+        wait.block(format!("waited {} s for this: {what}", BOOT_MAX.as_secs()));
     }
 }
 

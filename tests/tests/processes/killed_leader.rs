@@ -102,7 +102,7 @@ fn bring_back(cluster: &mut Cluster, name: &str) {
 }
 
 #[test]
-fn kill_of_the_leader_before_anything_is_reported_costs_no_attempt() {
+fn long_kill_of_the_leader_before_anything_is_reported_costs_no_attempt() {
     let mut cluster = a_cluster();
 
     // Queued: nobody may have it yet.
@@ -142,7 +142,7 @@ fn kill_of_the_leader_before_anything_is_reported_costs_no_attempt() {
 }
 
 #[test]
-fn kill_of_the_leader_around_the_report_of_a_backup_leaves_one_point() {
+fn long_kill_of_the_leader_around_the_report_of_a_backup_leaves_one_point() {
     let mut cluster = a_cluster();
 
     // The leader has the report in its log, and no other coordinator hears of it before it dies.

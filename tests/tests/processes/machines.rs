@@ -5,12 +5,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use tresor_testkit::released::FIRST;
 use tresor_tests::disk::Disk;
 use tresor_tests::random::Random;
 use tresor_tests::vault::Stage;
 
 use super::host::{Host, IMAGES, RESTORING, WORKER, kill_inside, said, until_the_host};
-use super::program::{Process, Ran, command, first_release_or_skipped, start_from_now_on, until};
+use super::program::{Process, Ran, command, start_from_now_on, until};
 
 const ITEM: [&str; 2] = ["--item", "web"];
 /// Where scratch files go, if the settings say so.
@@ -31,7 +32,7 @@ fn ask_qemu(socket: &Path, command: &str) -> String {
 }
 
 #[test]
-fn a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point() {
+fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point() {
     let Some(host) = Host::or_skipped("a real guest is backed up while it runs") else {
         return;
     };
@@ -121,7 +122,7 @@ fn a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point() {
 }
 
 #[test]
-fn a_real_qemu_without_libvirt_is_backed_up_while_it_runs() {
+fn long_a_real_qemu_without_libvirt_is_backed_up_while_it_runs() {
     const MIB: usize = 1 << 20;
     let Some(host) = Host::or_skipped("a QEMU without libvirt is backed up while it runs") else {
         return;
@@ -190,10 +191,8 @@ fn a_real_qemu_without_libvirt_is_backed_up_while_it_runs() {
 }
 
 #[tokio::test]
-async fn the_first_release_restores_a_point_with_files() {
-    let Some(first) = first_release_or_skipped("the first release restores a point with files") else {
-        return;
-    };
+async fn long_the_first_release_restores_a_point_with_files() {
+    let first = FIRST.program();
     let mut stage = Stage::new().await;
     // Also one that is longer than a chunk.
     stage.files = [("domain.xml", 5000), ("nvram", 600_000)]

@@ -5,7 +5,8 @@
 //! the other files are stories, one subject each. Stages are waited for, never slept for, and nothing waits for ever.
 
 mod bundle;
-mod cluster;
+pub(crate) mod cluster;
+mod gate;
 mod host;
 mod items;
 mod network;

@@ -166,7 +166,7 @@ fn empty_disk(cluster: &Cluster, item: &str) {
 }
 
 #[test]
-fn every_metric_is_in_the_documentation_as_it_is_shown() {
+fn long_every_metric_is_in_the_documentation_as_it_is_shown() {
     let mut cluster = Cluster::start(1);
     prepare(&mut cluster, &["w1"]);
     cluster.verb(&["vault", "verify", "main"]);
@@ -534,7 +534,7 @@ fn panels_show_something(cluster: &Cluster, prometheus: &Prometheus, questions: 
 }
 
 #[test]
-fn a_real_prometheus_raises_the_alerts_that_it_should_and_every_panel_shows_something() {
+fn long_a_real_prometheus_raises_the_alerts_that_it_should_and_every_panel_shows_something() {
     if !is_there() {
         return;
     }

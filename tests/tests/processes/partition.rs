@@ -78,7 +78,7 @@ fn keep_asking(
 }
 
 #[test]
-fn a_leader_that_is_cut_off_answers_nothing_and_takes_nothing() {
+fn long_a_leader_that_is_cut_off_answers_nothing_and_takes_nothing() {
     let Some(network) = Network::or_skipped(3, "a leader that is cut off") else {
         return;
     };

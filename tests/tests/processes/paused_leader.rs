@@ -24,7 +24,7 @@ fn asked<T>(cluster: &Cluster, message: T) -> Request<T> {
 }
 
 #[test]
-fn a_leader_that_stood_still_answers_nothing_old() {
+fn long_a_leader_that_stood_still_answers_nothing_old() {
     let cluster = Cluster::start(3);
     let mut answered = 0;
     for round in 1..=ROUNDS {

@@ -5,11 +5,12 @@ use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use tresor_testkit::wait::Wait;
 
 use crate::guest_files::image_folder;
 
@@ -33,44 +34,13 @@ pub(crate) fn until_just_now<T>(what: impl fmt::Display, look: impl FnMut() -> O
     asked_every(Duration::from_micros(200), what, look)
 }
 
-fn asked_every<T>(pause: Duration, what: impl fmt::Display, mut look: impl FnMut() -> Option<T>) -> T {
-    let begin = Instant::now();
-    loop {
-        if let Some(seen) = look() {
-            return seen;
-        }
-        assert!(
-            begin.elapsed() < PATIENCE,
-            "waited {} s for this: {what}",
-            PATIENCE.as_secs()
-        );
-        std::thread::sleep(pause);
-    }
+fn asked_every<T>(pause: Duration, what: impl fmt::Display, look: impl FnMut() -> Option<T>) -> T {
+    Wait::within(PATIENCE).every(pause).poll(what, look)
 }
 
 thread_local! {
     /// What this thread starts instead of the program beside the tests.
     static OTHER: RefCell<Option<PathBuf>> = const { RefCell::new(None) };
-}
-
-/// The program of the version before this one. Without it, the test names the story that it skips.
-pub(crate) fn previous_or_skipped(story: &str) -> Option<PathBuf> {
-    older_or_skipped("previous", story)
-}
-
-/// The program of the first release: whatever it made has to work for ever. Without it, the test names the story that it skips.
-pub(crate) fn first_release_or_skipped(story: &str) -> Option<PathBuf> {
-    older_or_skipped("first", story)
-}
-
-fn older_or_skipped(folder: &str, story: &str) -> Option<PathBuf> {
-    let test = std::env::current_exe().unwrap();
-    let path = test.ancestors().nth(3).unwrap().join(folder).join("tresor");
-    if !path.is_file() {
-        eprintln!("skipped: {story} (scripts/previous.sh builds its program)");
-        return None;
-    }
-    Some(path)
 }
 
 /// The program as people run it, for what is measured.
@@ -123,6 +93,10 @@ pub(crate) fn command(home: &Path, namespace: Option<&str>, args: &[&str]) -> Co
         .env("HOME", home)
         .env("COLUMNS", "100")
         .env_remove("XDG_DATA_HOME");
+    // With the seed, vaults of different processes share their chunking keys. The long tier must see different ones.
+    if tresor_testkit::tier::is_long() {
+        command.env_remove("TEST_SEED");
+    }
     if let Some(image) = image_folder() {
         command.env("TRESOR_FILES_IMAGE", image);
     }

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::Value;
+use tresor_testkit::released::FIRST;
 use tresor_tests::random::Random;
 
-use super::chaos::number;
 use super::cluster::{Cluster, Place};
-use super::program::{first_release_or_skipped, start_from_now_on, until, until_for_good};
+use super::program::{start_from_now_on, until, until_for_good};
 use super::receiver::Receiver;
 use super::watch::files;
 
@@ -78,8 +78,8 @@ fn packs(cluster: &Cluster, store: &str) -> BTreeMap<PathBuf, (u64, i64)> {
 }
 
 #[test]
-fn a_region_burns_at_any_moment_and_its_store_gets_only_what_it_missed() {
-    let seed = number("TRESOR_SEED", 1);
+fn long_a_region_burns_at_any_moment_and_its_store_gets_only_what_it_missed() {
+    let seed = tresor_testkit::random::seed(1);
     let mut random = Random::seeded(seed);
     let mut cluster = Cluster::start(1);
     cluster.add_workers(&["w1", "w2"]);
@@ -128,7 +128,7 @@ fn a_region_burns_at_any_moment_and_its_store_gets_only_what_it_missed() {
 }
 
 #[test]
-fn where_no_worker_reaches_both_stores_workers_pass_packs_on() {
+fn long_where_no_worker_reaches_both_stores_workers_pass_packs_on() {
     let mut cluster = Cluster::start(1);
     let near = format!("file://{}", cluster.text("store"));
     let far = format!("file://{}", cluster.text("far"));
@@ -149,10 +149,8 @@ fn where_no_worker_reaches_both_stores_workers_pass_packs_on() {
 }
 
 #[test]
-fn a_cluster_of_the_first_release_outlives_its_first_store() {
-    let Some(first) = first_release_or_skipped("a second store for a cluster of the first release") else {
-        return;
-    };
+fn long_a_cluster_of_the_first_release_outlives_its_first_store() {
+    let first = FIRST.program();
     start_from_now_on(Some(&first));
     let mut cluster = Cluster::start(1);
     cluster.add_worker("w1");
@@ -185,7 +183,6 @@ fn a_cluster_of_the_first_release_outlives_its_first_store() {
 }
 
 #[test]
-#[ignore = "waits for notifications in real time: make test-long"]
 fn long_people_are_told_of_a_lost_store_and_a_lost_worker() {
     let mut cluster = Cluster::start(1);
     cluster.add_workers(&["w1", "w2"]);

@@ -94,8 +94,8 @@ fn forget(chaos: &mut Chaos, made: &mut BTreeMap<String, Vec<String>>, new: Vec<
 }
 
 #[test]
-fn what_is_shown_restores_while_space_is_freed_and_everything_fails() {
-    let seed = number("TRESOR_SEED", 1);
+fn long_what_is_shown_restores_while_space_is_freed_and_everything_fails() {
+    let seed = tresor_testkit::random::seed(1);
     let rounds = number("TRESOR_CHAOS_ROUNDS", ROUNDS);
     let mut chaos = begin(Cluster::start_paced(COORDINATORS, Pace::Short), None, seed);
     let faults = [
@@ -156,7 +156,7 @@ fn what_is_shown_restores_while_space_is_freed_and_everything_fails() {
 }
 
 #[test]
-fn a_store_and_its_key_are_enough_after_packs_were_moved() {
+fn long_a_store_and_its_key_are_enough_after_packs_were_moved() {
     let mut cluster = Cluster::start(1);
     cluster.add_worker("w1");
     cluster.make_vault();

@@ -1,15 +1,17 @@
 //! A cluster of the version before this one becomes a cluster of this version, one process at a time, while machines are backed up. No job fails, and this
 //! version restores what the older one stored.
 //!
-//! This version also starts a cluster that the first release left switched off. Then the cluster is lost, and this version founds it again.
+//! This version also starts clusters that the releases left switched off. Then each cluster is lost, and this version founds it again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
+use tresor_testkit::released::{FIRST, Release, SECOND, previous_program};
+
 use super::cluster::Cluster;
 use super::lost::{REASON, assert_held, moves_over};
-use super::program::{first_release_or_skipped, previous_or_skipped, start_from_now_on, until};
+use super::program::{start_from_now_on, until};
 use super::sweeps::SWEEP;
 
 /// More than a pack.
@@ -55,11 +57,17 @@ fn assert_new_things_wait_for(cluster: &Cluster, leader: &str, behind: &[String]
 }
 
 #[test]
-fn a_cluster_is_upgraded_one_process_at_a_time_and_no_job_fails() {
-    let Some(previous) = previous_or_skipped("an upgrade from the version before this one") else {
-        return;
-    };
-    start_from_now_on(Some(&previous));
+fn long_a_cluster_of_the_first_release_is_upgraded_one_process_at_a_time_and_no_job_fails() {
+    upgrade_one_by_one(&FIRST.program());
+}
+
+#[test]
+fn long_a_cluster_of_the_previous_version_is_upgraded_one_process_at_a_time_and_no_job_fails() {
+    upgrade_one_by_one(&previous_program());
+}
+
+fn upgrade_one_by_one(previous: &Path) {
+    start_from_now_on(Some(previous));
     let mut cluster = Cluster::start(3);
     cluster.add_worker("w1");
     cluster.add_worker("w2");
@@ -68,7 +76,7 @@ fn a_cluster_is_upgraded_one_process_at_a_time_and_no_job_fails() {
     let mut made = Made::default();
     made.back_up(&cluster);
 
-    let mut behind = match knows_new_things(&previous) {
+    let mut behind = match knows_new_things(previous) {
         true => Vec::new(),
         false => cluster.coordinators(),
     };
@@ -82,7 +90,7 @@ fn a_cluster_is_upgraded_one_process_at_a_time_and_no_job_fails() {
         assert_new_things_wait_for(&cluster, &name, &behind);
         // Whoever leads now: people have either version meanwhile.
         made.back_up(&cluster);
-        start_from_now_on(Some(&previous));
+        start_from_now_on(Some(previous));
         made.back_up(&cluster);
     }
     start_from_now_on(None);
@@ -109,11 +117,18 @@ fn a_cluster_is_upgraded_one_process_at_a_time_and_no_job_fails() {
 }
 
 #[test]
-fn a_cluster_of_the_first_release_is_started_and_founded_again_by_this_version() {
-    let Some(first) = first_release_or_skipped("the folders of a cluster of the first release") else {
-        return;
-    };
-    start_from_now_on(Some(&first));
+fn long_a_cluster_of_the_first_release_is_started_and_founded_again_by_this_version() {
+    start_and_found_again(FIRST);
+}
+
+#[test]
+fn long_a_cluster_of_the_second_release_is_started_and_founded_again_by_this_version() {
+    start_and_found_again(SECOND);
+}
+
+fn start_and_found_again(release: Release) {
+    let released = release.program();
+    start_from_now_on(Some(&released));
     let mut cluster = Cluster::start(1);
     cluster.add_worker("w1");
     cluster.make_vault();
@@ -179,7 +194,7 @@ fn a_cluster_of_the_first_release_is_started_and_founded_again_by_this_version()
     assert_eq!(cluster.verb(&["audit", "verify"])["whole"], true);
     cluster.verb(&["point", "remove", point(2)]);
 
-    // Only the backup that the first release made of the state is left, and the store.
+    // Only the backup that the release made of the state is left, and the store.
     assert!(cluster.terminate("w1").success());
     let restore = ["restore", &file, "--cluster-key", &key, "--yes"];
     let founded = cluster.begin_again(&restore, "d1", 2);
@@ -196,10 +211,8 @@ fn a_cluster_of_the_first_release_is_started_and_founded_again_by_this_version()
 
 /// Their indexes would answer with packs that are about to go.
 #[test]
-fn space_is_freed_when_every_process_knows_how_and_older_workers_get_nothing_to_do_then() {
-    let Some(first) = first_release_or_skipped("space that is freed after an upgrade") else {
-        return;
-    };
+fn long_space_is_freed_when_every_process_knows_how_and_older_workers_get_nothing_to_do_then() {
+    let first = FIRST.program();
     start_from_now_on(Some(&first));
     let mut cluster = Cluster::start(1);
     cluster.add_workers(&["w1", "w2"]);
@@ -246,6 +259,56 @@ fn space_is_freed_when_every_process_knows_how_and_older_workers_get_nothing_to_
         assert!(job.attempts.iter().all(|attempt| attempt.worker == "w1"), "{job:?}");
         cluster.assert_restores(&job.point, "w1", &bytes);
     }
+}
+
+#[test]
+fn long_a_swept_vault_in_two_stores_of_the_second_release_is_upgraded_with_its_cluster() {
+    start_from_now_on(Some(&SECOND.program()));
+    let mut cluster = Cluster::start(3);
+    cluster.add_workers(&["w1", "w2"]);
+    cluster.make_vault();
+    cluster.slots_are_whole();
+    let second = format!("file://{}", cluster.text("second"));
+    cluster.verb(&["vault", "store", "add", "main", &second, "--yes"]);
+    let back_up = |cluster: &Cluster, seed: u64| {
+        let bytes = cluster.fill("web", seed, 1 << 20);
+        let job = cluster.begin_backup("web");
+        (cluster.job_is(job, "done").point, bytes)
+    };
+    let forget_two = |cluster: &Cluster, made: &mut Vec<(String, Vec<u8>)>| {
+        let forgotten: Vec<String> = made.drain(..2).map(|(point, _)| point).collect();
+        cluster.forget_points(&forgotten);
+        cluster.free_all_space();
+    };
+    let mut made: Vec<_> = (1..=7).map(|seed| back_up(&cluster, seed)).collect();
+    forget_two(&cluster, &mut made);
+    until("the second store has moved packs", || {
+        cluster.path("second/moved").exists().then_some(())
+    });
+
+    start_from_now_on(None);
+    for (name, seed) in cluster.coordinators().into_iter().zip(10..) {
+        assert!(cluster.terminate(&name).success());
+        cluster.restart(&name);
+        cluster.settle();
+        made.push(back_up(&cluster, seed));
+    }
+    for (name, seed) in cluster.workers().into_iter().zip(20..) {
+        assert!(cluster.terminate(&name).success());
+        cluster.restart_worker(&name);
+        made.push(back_up(&cluster, seed));
+    }
+    forget_two(&cluster, &mut made);
+    assert_eq!(cluster.points(), made.iter().map(|(point, _)| point.clone()).collect());
+    let verified = cluster.verb(&["vault", "verify", "main", "--level", "all"]);
+    for store in 0..2 {
+        assert_eq!(verified["stores"][store]["findings"], 0, "{verified}");
+    }
+    std::fs::remove_dir_all(cluster.path("store/packs")).unwrap();
+    for (point, bytes) in &made {
+        cluster.assert_restores(point, "w1", bytes);
+    }
+    cluster.assert_replicas_agree();
 }
 
 #[test]

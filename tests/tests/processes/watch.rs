@@ -132,6 +132,7 @@ impl Cluster {
         self.token().attach(request.metadata_mut());
         let client = AdminClient::new(self.channel(names));
         self.runtime().block_on(async {
+            // Real time: a paused coordinator never answers. Callers poll, so a timeout only makes them ask again.
             let answer = tokio::time::timeout(CALL, call(client, request)).await;
             answer
                 .unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))

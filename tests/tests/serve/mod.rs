@@ -13,6 +13,7 @@ use bytes::BytesMut;
 use serde_json::json;
 use tresor_proto::v1;
 use tresor_storage::bounds::SEGMENT;
+use tresor_testkit::wait::Wait;
 use tresor_tests::machine::Daemon;
 use tresor_tests::random::Random;
 use tresor_tests::servers::{Servers, is_served};
@@ -29,14 +30,13 @@ async fn job(cluster: &Cluster, id: u64) -> v1::Job {
 
 /// Waits until the disks of a job can be read, by an attempt after so many others.
 async fn served(cluster: &Cluster, id: u64, others: usize) -> v1::ServedDisk {
-    let begun = Instant::now();
+    let wait = Wait::begin().every(PAUSE);
     loop {
         let now = job(cluster, id).await;
         if let (Some(disk), true) = (now.served.first(), now.attempts.len() > others) {
             return disk.clone();
         }
-        assert!(begun.elapsed() < PATIENCE, "{now:?}");
-        tokio::time::sleep(PAUSE).await;
+        wait.tick(format!("{now:?}")).await;
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn connect(address: &str) -> NbdClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_point_is_served_until_its_job_ends_whatever_its_worker_does() {
+async fn long_a_point_is_served_until_its_job_ends_whatever_its_worker_does() {
     let (cluster, servers) = (Cluster::found().await, Servers::start());
     let membership = cluster.join("w1").await;
     let start = || cluster.start_with(&cluster.path("w1"), "w1", &membership, (None, Some(servers.apart())));
@@ -131,7 +131,7 @@ fn mirror(address: &str, to: &Path) -> Daemon {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn qemu_mirrors_a_served_disk_whoever_dies_meanwhile() {
+async fn long_qemu_mirrors_a_served_disk_whoever_dies_meanwhile() {
     let (cluster, servers) = (Cluster::found().await, Servers::start());
     let membership = cluster.join("w1").await;
     let worker = cluster.start_with(&cluster.path("w1"), "w1", &membership, (None, Some(servers.apart())));

@@ -28,7 +28,7 @@ fn credentials(identity: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_point_is_served_over_tls_with_the_newest_certificate_whoever_else_connects() {
+async fn long_a_point_is_served_over_tls_with_the_newest_certificate_whoever_else_connects() {
     if ran(&["nbdinfo", "--version"]).is_none() {
         return;
     }

@@ -9,7 +9,7 @@ use tresor_coordinator::state::command::FIRST_STORE;
 use tresor_storage::ids::PackId;
 use tresor_storage::vault::names;
 use tresor_tests::disk::Disk;
-use tresor_tests::random::{Random, Replay, replayed_seed};
+use tresor_tests::random::{Random, Replay, replayed_seed, seeds};
 use tresor_tests::sweeps::{Cluster, How};
 use tresor_vocabulary::ids::{ItemId, PointId};
 
@@ -202,9 +202,8 @@ async fn live(seed: u64) -> u64 {
 #[test]
 fn whatever_a_store_restores_another_one_restores_when_it_is_out() {
     let replayed = replayed_seed();
-    let seeds = replayed.map_or(0..SEEDS, |seed| seed..seed + 1);
     let mut taken_out = 0;
-    for seed in seeds {
+    for seed in seeds(0..SEEDS) {
         let _replay = Replay(seed);
         taken_out += run(Box::pin(live(seed)));
     }

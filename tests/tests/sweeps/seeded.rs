@@ -8,8 +8,9 @@ use tresor_coordinator::state::command::{SweepKind, SweepPart, SweepSpec};
 use tresor_storage::ids::PackId;
 use tresor_storage::seal::FrameKind;
 use tresor_storage::vault::names;
+use tresor_testkit::tier::share;
 use tresor_tests::disk::Disk;
-use tresor_tests::random::{Random, Replay, replayed_seed};
+use tresor_tests::random::{Random, Replay, seeds};
 use tresor_tests::sweeps::{Backup, Cluster, Due, How, INDEXES, Kept, Late, Part, STILL, Slow, TRIES};
 use tresor_vocabulary::ids::{ItemId, PointId};
 
@@ -397,11 +398,7 @@ async fn live(seed: u64, is_damaged: bool) {
 }
 
 fn live_all(is_damaged: bool) {
-    let seeds = match replayed_seed() {
-        Some(seed) => seed..seed + 1,
-        None => 0..SEEDS,
-    };
-    for seed in seeds {
+    for seed in seeds(0..share(SEEDS)) {
         let _replay = Replay(seed);
         run(Box::pin(live(seed, is_damaged)));
     }

@@ -15,8 +15,9 @@ use bytes::Bytes;
 use tresor_coordinator::state::command::{Command, FIRST_STORE, StoreChange, SweepSpec};
 use tresor_coordinator::state::entry::Actor;
 use tresor_storage::vault::names;
+use tresor_testkit::tier::share;
 use tresor_tests::disk::Disk;
-use tresor_tests::random::{Random, Replay, replayed_seed};
+use tresor_tests::random::{Random, Replay, seeds};
 use tresor_tests::sweeps::{ALL_ROWS, Backup, Cluster, Copying, Due, How, INDEXES, STILL, Trouble};
 use tresor_vocabulary::ids::{ItemId, PointId};
 
@@ -494,11 +495,7 @@ async fn live(seed: u64) {
 
 #[test]
 fn each_store_alone_restores_what_it_shows_whatever_happens() {
-    let seeds = match replayed_seed() {
-        Some(seed) => seed..seed + 1,
-        None => 0..SEEDS,
-    };
-    for seed in seeds {
+    for seed in seeds(0..share(SEEDS)) {
         let _replay = Replay(seed);
         run_at_once(Box::pin(live(seed)));
     }

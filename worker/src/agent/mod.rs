@@ -46,4 +46,5 @@ pub use log::{ASKED, JobLogs};
 pub use port::Coordinator;
 pub(crate) use progress::{Activity, Totals};
 pub use start::run;
+pub use wire::{lease_vault, offer};
 pub use work::verify_report;

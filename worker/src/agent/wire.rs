@@ -157,8 +157,11 @@ pub(super) fn report_look(
     }
 }
 
-/// A lease that cannot be read is an offer too: its job is to go elsewhere.
-pub(super) fn offer(message: v1::NextLeaseResponse) -> Result<Option<Offer>, CallError> {
+/// Reads the answer to a request for work. A lease that cannot be read is an offer too: its job is to go elsewhere.
+///
+/// # Errors
+/// If a lease has no id.
+pub fn offer(message: v1::NextLeaseResponse) -> Result<Option<Offer>, CallError> {
     let Some(message) = message.lease else {
         return Ok(message.look.map(|mut look| {
             look.disks.truncate(DISKS_MAX);
@@ -205,7 +208,11 @@ fn lease(id: LeaseId, message: v1::Lease) -> Result<Lease, Failure> {
     })
 }
 
-pub(super) fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
+/// Reads what a coordinator says of a vault.
+///
+/// # Errors
+/// Which field is malformed.
+pub fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
     let lists = sweep::lists(&message);
     let claimed = message.claim != 0;
     if claimed && message.header.is_empty() {

@@ -344,7 +344,7 @@ impl Frames {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
-    use std::time::Duration;
+    use tresor_testkit::wait::HANG;
 
     use tresor_storage::bounds::{CHUNK_GRAINS_MAX, GRAIN, SEGMENT, SEGMENT_GRAINS};
 
@@ -387,7 +387,7 @@ mod tests {
                     assert!(frames.push(0, None, new_segment(number)).await.is_ok());
                 }
             };
-            tokio::time::timeout(Duration::from_secs(30), pushing).await.unwrap();
+            tokio::time::timeout(HANG, pushing).await.unwrap();
             let compressed = progress.snapshot().frames_waiting;
             assert!(compressed >= count as u64, "{compressed} frames for {count} cores");
         }

@@ -163,7 +163,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_ranges_come_in_order_whoever_read_them() {
         let ranges = Ranges::of_disk(1024, 1);
         assert_eq!(read(&ranges).await, 0..256);

@@ -196,9 +196,9 @@ mod tests {
         let first = Lock::take(&path, &holder("backup"), Duration::ZERO).unwrap();
         let waiting = std::thread::spawn({
             let path = path.clone();
-            move || Lock::take(&path, &holder("vault"), Duration::from_secs(20)).map(drop)
+            move || Lock::take(&path, &holder("vault"), tresor_testkit::wait::HANG).map(drop)
         });
-        std::thread::sleep(PAUSE * 3);
+        tresor_testkit::wait::observe_blocking(PAUSE * 3);
         assert!(!waiting.is_finished());
         drop(first);
         waiting.join().unwrap().unwrap();

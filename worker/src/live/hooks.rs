@@ -128,7 +128,6 @@ fn is_roots(owner: u32, mode: u32) -> bool {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use std::os::unix::fs::{chown, symlink};
-    use std::time::Instant;
 
     use super::*;
     use crate::qemu::tool::install;
@@ -202,17 +201,19 @@ mod tests {
 
     #[tokio::test]
     async fn a_hook_may_leave_a_process_that_keeps_its_application_quiet() {
-        let begun = Instant::now();
-        let (ended, left) = leave("sleep 60 & echo $! >\"$1\"; echo done >&2", LIMIT).await;
+        let wait = tresor_testkit::wait::Wait::within(LIMIT);
+        let script = "sleep 600 & echo $! >\"$1\"; echo done >&2";
+        let (ended, left) = leave(script, tresor_testkit::wait::limit(LIMIT)).await;
         let ended = ended.unwrap();
-        assert!(ended.is_success && begun.elapsed() < LIMIT);
+        assert!(ended.is_success);
+        wait.check("the hook ends");
         assert_eq!(ended.complained, b"done\n");
         assert!(runs(left));
         rustix::process::kill_process(left, Signal::KILL).unwrap();
     }
 
     #[tokio::test]
-    async fn a_hook_that_takes_too_long_is_killed_with_all_that_it_began() {
+    async fn long_a_hook_that_takes_too_long_is_killed_with_all_that_it_began() {
         let (ended, left) = leave("sleep 60 & echo $! >\"$1\"; wait", Duration::from_secs(2)).await;
         assert!(ended.is_none());
         while runs(left) {

@@ -12,9 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -32,18 +31,29 @@ const READ_BUFFER: usize = 4 << 10;
 /// Two halves of a connection to a server.
 pub(crate) struct NbdStream {
     pub(super) reader: Half,
-    pub(super) writer: OwnedWriteHalf,
+    pub(super) writer: Writer,
 }
 
-type Half = BufReader<OwnedReadHalf>;
+type Half = BufReader<Box<dyn AsyncRead + Send + Sync + Unpin>>;
+type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
+
+impl NbdStream {
+    /// Tests with paused time use streams in memory, because time would go on while a socket has data.
+    pub(super) fn new(
+        reader: impl AsyncRead + Send + Sync + Unpin + 'static,
+        writer: impl AsyncWrite + Send + Sync + Unpin + 'static,
+    ) -> Self {
+        Self {
+            reader: BufReader::with_capacity(READ_BUFFER, Box::new(reader)),
+            writer: Box::new(writer),
+        }
+    }
+}
 
 impl From<UnixStream> for NbdStream {
     fn from(stream: UnixStream) -> Self {
         let (reader, writer) = stream.into_split();
-        Self {
-            reader: BufReader::with_capacity(READ_BUFFER, reader),
-            writer,
-        }
+        Self::new(reader, writer)
     }
 }
 
@@ -253,10 +263,7 @@ impl Connection {
     }
 }
 
-async fn write_requests(
-    mut writer: OwnedWriteHalf,
-    mut requests: mpsc::UnboundedReceiver<Outgoing>,
-) -> std::io::Result<()> {
+async fn write_requests(mut writer: Writer, mut requests: mpsc::UnboundedReceiver<Outgoing>) -> std::io::Result<()> {
     while let Some(outgoing) = requests.recv().await {
         match outgoing {
             Outgoing::Request(head, data) => write_pieces(&mut writer, &head, &data).await?,
@@ -272,7 +279,7 @@ async fn write_requests(
 /// Most pieces of one call; the system takes 1024 (`UIO_MAXIOV`).
 const PIECES_MAX: usize = 256;
 
-async fn write_pieces(writer: &mut OwnedWriteHalf, head: &[u8], data: &[Bytes]) -> std::io::Result<()> {
+async fn write_pieces(writer: &mut Writer, head: &[u8], data: &[Bytes]) -> std::io::Result<()> {
     let mut slices: Vec<IoSlice<'_>> = Vec::with_capacity(data.len() + 1);
     slices.push(IoSlice::new(head));
     slices.extend(data.iter().filter(|p| !p.is_empty()).map(|p| IoSlice::new(p)));

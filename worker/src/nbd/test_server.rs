@@ -7,8 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
-use tokio::net::unix::OwnedWriteHalf;
+use tokio::io::{DuplexStream, WriteHalf};
 
 use super::NbdStream;
 
@@ -60,32 +59,39 @@ impl Disk {
     }
 }
 
+/// Both ends of a connection in memory. It buffers as much as a socket.
+pub(super) fn pair() -> (NbdStream, DuplexStream) {
+    let (ours, theirs) = tokio::io::duplex(200 << 10);
+    let (reader, writer) = tokio::io::split(ours);
+    (NbdStream::new(reader, writer), theirs)
+}
+
 /// A connection to an honest server.
 pub(super) fn serve(disk: &Arc<Disk>) -> NbdStream {
-    let (ours, theirs) = UnixStream::pair().unwrap();
+    let (ours, theirs) = pair();
     let disk = Arc::clone(disk);
     tokio::spawn(async move {
         // Ends with an error when the client hangs up.
         let _ = session(theirs, disk).await;
     });
-    ours.into()
+    ours
 }
 
 /// A connection to a server that sends these bytes at once, reads whatever comes, and stays silent.
 pub(super) fn script(bytes: Vec<u8>) -> NbdStream {
-    let (ours, mut theirs) = UnixStream::pair().unwrap();
+    let (ours, mut theirs) = pair();
     tokio::spawn(async move {
         let _ = theirs.write_all(&bytes).await;
         let mut sink = [0; 4096];
         while theirs.read(&mut sink).await.is_ok_and(|count| count > 0) {}
     });
-    ours.into()
+    ours
 }
 
 /// A connection to a server that shakes hands for an export of a MiB, and sends these bytes when so many requests came;
 /// without any it hangs up then.
 pub(super) fn script_reply(reply: Vec<u8>, requests: usize) -> NbdStream {
-    let (ours, mut theirs) = UnixStream::pair().unwrap();
+    let (ours, mut theirs) = pair();
     tokio::spawn(async move {
         let _ = theirs.write_all(&handshake(1 << 20, 1)).await;
         let mut said = Vec::new();
@@ -101,7 +107,7 @@ pub(super) fn script_reply(reply: Vec<u8>, requests: usize) -> NbdStream {
         let _ = theirs.write_all(&reply).await;
         while theirs.read_buf(&mut said).await.is_ok_and(|count| count > 0) {}
     });
-    ours.into()
+    ours
 }
 
 /// Bytes of a handshake that agrees on an export of `size` bytes with structured replies and context 7.
@@ -142,7 +148,7 @@ pub(super) fn chunk(flags: u16, kind: u16, cookie: u64, payload: &[u8]) -> Vec<u
     bytes
 }
 
-async fn session(mut stream: UnixStream, disk: Arc<Disk>) -> std::io::Result<()> {
+async fn session(mut stream: DuplexStream, disk: Arc<Disk>) -> std::io::Result<()> {
     stream.write_all(b"NBDMAGICIHAVEOPT\0\x03").await?;
     stream.read_u32().await?;
     let size = disk.bytes.lock().unwrap().len() as u64;
@@ -176,7 +182,7 @@ async fn session(mut stream: UnixStream, disk: Arc<Disk>) -> std::io::Result<()>
             break;
         }
     }
-    let (mut reader, writer) = stream.into_split();
+    let (mut reader, writer) = tokio::io::split(stream);
     let writer = Arc::new(tokio::sync::Mutex::new(writer));
     loop {
         assert_eq!(reader.read_u32().await?, 0x2560_9513);
@@ -205,13 +211,14 @@ async fn session(mut stream: UnixStream, disk: Arc<Disk>) -> std::io::Result<()>
 
 async fn answer(
     disk: &Disk,
-    writer: &tokio::sync::Mutex<OwnedWriteHalf>,
+    writer: &tokio::sync::Mutex<WriteHalf<DuplexStream>>,
     (command, cookie, offset, length): (u16, u64, u64, u32),
     data: Vec<u8>,
 ) -> std::io::Result<()> {
     let now = disk.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
     disk.in_flight_max.fetch_max(now, Ordering::SeqCst);
     if !disk.latency.is_zero() {
+        // Real time: none. Only tests with paused time set a latency.
         tokio::time::sleep(disk.latency).await;
     }
     let range = offset as usize..offset as usize + length as usize;

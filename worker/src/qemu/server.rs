@@ -413,9 +413,9 @@ mod tests {
         let id = told(&format!("/proc/self/fdinfo/{}", server.process.as_raw_fd()), "Pid:");
         // First it is `setpriv`, and then a shell. Its name tells nothing: it begins with that of our thread, which is "sleep", too.
         let command = || std::fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap();
-        while command().split_terminator('\0').skip(1).ne(["60"]) {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        tresor_testkit::wait::until("the program runs", || {
+            command().split_terminator('\0').skip(1).eq(["60"])
+        });
         let status = format!("/proc/{id}/status");
         let users = told(&status, "Uid:");
         assert!(

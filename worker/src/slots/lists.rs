@@ -109,7 +109,7 @@ mod tests {
 
     const VAULT: VaultId = VaultId([1; 16]);
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn who_asks_waits_for_the_list_that_is_being_made() {
         let lists = std::sync::Arc::new(Lists {
             begins: Duration::from_millis(10),

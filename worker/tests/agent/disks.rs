@@ -92,15 +92,15 @@ async fn a_disk_that_waits_for_the_store_keeps_no_other_waiting_and_all_appear_t
     worker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_restore_that_lost_its_lease_leaves_none_of_its_disks_and_the_next_attempt_makes_all() {
-    let (cluster, worker) = Cluster::with_vault(SHORT).await;
+    let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let several = Several::new(&cluster).await;
     several.hold(&cluster);
     let job = cluster.fake.enqueue(cluster.restore(several.point, &several.to));
     until("the others are written", || several.waits_for_one(&cluster, job)).await;
     cluster.fake.go_away();
-    until("the restore has stopped", || !cluster.gate.is_reached()).await;
+    clock_runs_until("the restore has stopped", || !cluster.gate.is_reached()).await;
     until("nothing of it is left", || several.there().is_empty()).await;
 
     cluster.gate.open();

@@ -19,15 +19,15 @@ async fn a_cancelled_backup_ends_at_once_and_leaves_no_point() {
     worker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_backup_goes_on_without_a_coordinator_and_counts_when_its_lease_still_stands() {
-    let (cluster, worker) = Cluster::with_vault(SHORT).await;
+    let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);
     cluster.gate.hold("put", "packs/");
     let job = cluster.fake.enqueue(cluster.backup(ITEM, &disk));
     until("a pack is put", || cluster.gate.is_reached()).await;
     cluster.fake.go_away();
-    tokio::time::sleep(SHORT.lease * 2).await;
+    lease_runs_out().await;
     cluster.gate.open();
     until("the backup is at its end", || cluster.fake.calls("complete") > 1).await;
     assert_eq!(
@@ -44,16 +44,16 @@ async fn a_backup_goes_on_without_a_coordinator_and_counts_when_its_lease_still_
     worker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_backup_that_lost_its_lease_goes_on_and_its_commit_is_refused_and_leaves_nothing() {
-    let (cluster, worker) = Cluster::with_vault(SHORT).await;
+    let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);
     // Between the manifest and the question whether it counts.
     cluster.gate.hold("put", "points/");
     let job = cluster.fake.enqueue(cluster.backup(ITEM, &disk));
     until("the manifest is about to be put", || cluster.gate.is_reached()).await;
     cluster.fake.go_away();
-    tokio::time::sleep(SHORT.lease * 2).await;
+    lease_runs_out().await;
     cluster.fake.expire(job, false);
     // The first beat that is heard says that the lease is over; the commit is on its way before that.
     cluster.gate.open();
@@ -114,11 +114,9 @@ async fn a_backup_is_stopped_when_a_beat_says_that_its_lease_is_over() {
     worker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_restore_stops_when_its_lease_is_over_by_the_workers_own_clock() {
-    // The worker stops a tenth of the lease early. A busy machine needs that time.
-    let lease = Duration::from_secs(20);
-    let (cluster, worker) = Cluster::with_vault(Terms { lease, ..SHORT }).await;
+    let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);
     let point = cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
     let to = cluster.path("back.img");
@@ -126,10 +124,12 @@ async fn a_restore_stops_when_its_lease_is_over_by_the_workers_own_clock() {
     let job = cluster.fake.enqueue(cluster.restore(point, &to));
     until("a pack is read", || cluster.gate.is_reached()).await;
     until("its stage is said", || cluster.fake.stage(job) == Some("writing")).await;
-    let begin = std::time::Instant::now();
     cluster.fake.go_away();
-    until("the restore has stopped", || !cluster.gate.is_reached()).await;
-    assert!(begin.elapsed() < lease, "before the lease was over for the coordinator");
+    let waited = clock_runs_until("the restore has stopped", || !cluster.gate.is_reached()).await;
+    assert!(
+        waited < Terms::default().lease,
+        "before the lease was over for the coordinator"
+    );
     let is_left = || {
         std::fs::read_dir(cluster.folder.path())
             .unwrap()
@@ -183,7 +183,7 @@ async fn an_acknowledged_point_stays_even_if_nobody_remembers_having_acknowledge
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_refused_after_an_unclear_answer_stays_when_the_log_cannot_be_asked() {
+async fn long_what_was_refused_after_an_unclear_answer_stays_when_the_log_cannot_be_asked() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);
     cluster.fake.forget_answers();
@@ -263,7 +263,7 @@ async fn a_worker_that_stops_gives_its_jobs_back_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_is_given_time_finishes_what_runs_and_begins_nothing() {
+async fn long_a_worker_that_is_given_time_finishes_what_runs_and_begins_nothing() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     worker.stop().await;
     let worker = cluster.start_with("worker", |config| config.finish_time = cluster::PATIENCE);

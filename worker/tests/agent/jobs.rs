@@ -167,13 +167,9 @@ async fn a_log_that_nobody_takes_delays_no_attempt_and_no_stop() {
         cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
     }
     assert_eq!(cluster.fake.points_count(), 2);
-    let begun = std::time::Instant::now();
+    let wait = tresor_testkit::wait::Wait::within(Duration::from_secs(20));
     worker.stop().await;
-    assert!(
-        begun.elapsed() < std::time::Duration::from_secs(20),
-        "{:?}",
-        begun.elapsed()
-    );
+    wait.check("the worker stops");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

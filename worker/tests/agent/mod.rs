@@ -34,3 +34,20 @@ const SHORT: Terms = Terms {
     lease: Duration::from_millis(1500),
     beat: Duration::from_millis(100),
 };
+
+/// Sets the agent's clock forward in small steps until a condition holds. Returns by how much. The test's runtime must have one thread.
+async fn clock_runs_until(what: &str, holds: impl FnMut() -> bool) -> Duration {
+    tokio::time::pause();
+    let begun = tokio::time::Instant::now();
+    until(what, holds).await;
+    let passed = begun.elapsed();
+    tokio::time::resume();
+    passed
+}
+
+/// Sets the agent's clock forward by more than a lease.
+async fn lease_runs_out() {
+    tokio::time::pause();
+    tokio::time::sleep(Terms::default().lease + Duration::from_secs(1)).await;
+    tokio::time::resume();
+}

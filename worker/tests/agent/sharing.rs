@@ -29,7 +29,7 @@ async fn two_attempts_at_one_job_never_work_at_once_in_one_worker() {
     cluster.fake.lose_beats();
     cluster.fake.expire(job, true);
     until("the second attempt begins", || cluster.fake.job(job).attempts == 2).await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    tresor_testkit::wait::observe(Duration::from_millis(300)).await;
     assert_eq!(
         cluster.gate.most_waited(),
         1,
@@ -320,7 +320,7 @@ async fn a_state_too_large_for_one_object_is_in_parts_that_come_and_go_with_thei
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_worker_asks_for_nothing_and_works_again_later() {
+async fn long_a_drained_worker_asks_for_nothing_and_works_again_later() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);
     cluster.fake.drain("worker", true);

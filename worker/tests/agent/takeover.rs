@@ -255,11 +255,9 @@ async fn damage_that_a_home_knows_of_goes_over_with_the_vault_and_comes_back_wit
     worker.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_take_over_that_lost_its_lease_takes_its_claim_back() {
-    // On a busy machine a short lease could end before the coordinator goes away.
-    let lease = Duration::from_secs(6);
-    let cluster = Cluster::with_terms(Terms { lease, ..SHORT });
+    let cluster = Cluster::new();
     let home = OldHome::new(&cluster).await;
     let disk = cluster.disk("web.img", 1, SIZE);
     home.back_up(ITEM, &disk).await.unwrap();
@@ -271,6 +269,7 @@ async fn a_take_over_that_lost_its_lease_takes_its_claim_back() {
     assert_eq!(cluster.names("cluster").len(), 2);
     assert_eq!(home.back_up(ITEM, &disk).await.unwrap_err().kind(), Kind::Fenced);
     cluster.fake.go_away();
+    clock_runs_until("the take-over has stopped", || !cluster.gate.is_reached()).await;
     until("the claim is taken back", || cluster.names("cluster").len() == 1).await;
     home.back_up(ITEM, &disk).await.unwrap();
 

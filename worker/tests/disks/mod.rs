@@ -5,10 +5,11 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use rustix::fs::{CWD, FileType, Mode};
+use tresor_testkit::wait::Wait;
 use tresor_worker::source::{DiskFormat, DiskSource, Extent, SourceSpec};
 
 /// A folder on a real file system.
@@ -161,11 +162,7 @@ pub(crate) fn processes(program: &str, word: &str) -> Vec<i32> {
 
 /// Waits until something holds.
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < Duration::from_secs(20), "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    Wait::within(Duration::from_secs(20)).poll(what, || holds().then_some(()));
 }
 
 /// A program that has an image open for writing, as a VM would.
@@ -261,6 +258,7 @@ impl Drop for SmallDisk {
             if unmount(&[]) {
                 return;
             }
+            // Real time: cleanup, which asserts nothing.
             std::thread::sleep(Duration::from_millis(20));
         }
         unmount(&["--lazy"]);

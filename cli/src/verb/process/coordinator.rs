@@ -14,16 +14,19 @@ use crate::screen::Answer;
 /// Divides the leader's times, for tests that wait for a lease to end. No documentation names it, because on a real
 /// network leases would end while their workers live.
 const FASTER: &str = "TRESOR_TEST_FASTER";
-/// Exempts leases from that, for tests in which none is to end.
+/// Exempts leases from that, for tests in which none is to end. The value `long` lets them outlast any test.
 const WHOLE_LEASES: &str = "TRESOR_TEST_WHOLE_LEASES";
+const LONG_MS: u64 = 30 * 60 * 1000;
 
 fn timing() -> Timing {
     let times = std::env::var(FASTER).ok().and_then(|text| text.parse().ok());
     let mut timing = times.map_or_else(Timing::default, Timing::faster);
-    if std::env::var_os(WHOLE_LEASES).is_some() {
-        let whole = Timing::default();
-        (timing.lease_ms, timing.silent_ms) = (whole.lease_ms, whole.silent_ms);
-    }
+    let whole = Timing::default();
+    (timing.lease_ms, timing.silent_ms) = match std::env::var_os(WHOLE_LEASES) {
+        Some(value) if value == "long" => (LONG_MS, LONG_MS),
+        Some(_) => (whole.lease_ms, whole.silent_ms),
+        None => (timing.lease_ms, timing.silent_ms),
+    };
     timing
 }
 

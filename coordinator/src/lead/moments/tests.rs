@@ -1,7 +1,7 @@
 //! No order of messages gives a group its claim if a guest was let go too early.
 
 use super::*;
-use crate::seeded::{Random, for_seeds};
+use tresor_testkit::random::{Random, for_seeds};
 
 fn group(jobs: u32) -> Group {
     Group {

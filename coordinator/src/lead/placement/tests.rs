@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use tresor_vocabulary::ids::{ItemId, PointId, PolicyId, VaultId};
 
 use super::*;
-use crate::seeded::{Random, for_seeds};
 use crate::state::command::{
     Command, Failure, ItemSpec, JobSpec, PolicySpec, RestoreTarget, VaultOrigin, VaultSpec, Work, WorkerFacts,
     WorkerSpec,
@@ -14,6 +13,7 @@ use crate::state::entry::Actor;
 use crate::state::reply::Reply;
 use crate::state::table::looks;
 use crate::testing::{Acts, LIFE, MAIN, Story, item_spec, serves};
+use tresor_testkit::random::{Random, for_seeds};
 
 const OTHER: VaultId = VaultId([0x22; 16]);
 const HOSTS: [&str; 4] = ["", "w1", "w2", "rack-9"];

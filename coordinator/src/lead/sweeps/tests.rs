@@ -7,12 +7,12 @@ use tresor_vocabulary::ids::{JobId, MemberId, PointId, WorkerId};
 
 use super::*;
 use crate::lead::rooms::Room;
-use crate::seeded::{Random, for_seeds};
 use crate::state::UNDO_MS;
 use crate::state::command::{Completion, Failure, Freed, ListSaid, Outcome, Struck, Swept};
 use crate::state::entry::Actor;
 use crate::state::reply::Reply;
 use crate::testing::{Acts, LIFE, MAIN, Story, item_id, serves};
+use tresor_testkit::random::{Random, for_seeds};
 
 /// A leader with a vault and a worker.
 struct Lead {

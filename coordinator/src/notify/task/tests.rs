@@ -154,9 +154,7 @@ async fn a_leader_that_ends_between_sending_and_noting_leaves_it_to_the_next_und
     let mut first = world.teller();
     first.look().await;
     // It is sent, and nobody hears that it was taken.
-    while posts.lock().unwrap().is_empty() {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    tresor_testkit::wait::until_async("the message arrives", || !posts.lock().unwrap().is_empty()).await;
     drop(first);
     assert_eq!(world.waiting(), 1);
     world.teller().looks().await;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::subject::hash;
 use super::{Subject, subject};
 use crate::raft::{Applied, Machine};
-use crate::seeded::Random;
 use crate::store::{Row, RowChange};
+use tresor_testkit::random::Random;
 
 const COUNTERS: u8 = 0;
 const CHAIN: u8 = 1;

@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 
 use crate::raft::{Applied, Machine};
-use crate::seeded::Random;
 use crate::store::Row;
+use tresor_testkit::random::Random;
 
 /// A machine with commands and a digest.
 pub(crate) trait Subject: Machine {

@@ -11,10 +11,10 @@ use super::check::Checker;
 use super::subject::{Seen, Watched, hash, take_applied};
 use super::{ClientError, Report, Settings, Subject};
 use crate::raft::{Change, Config, Core, Output, Refused, Role, SendSnapshot, SnapshotId, Ticket};
-use crate::seeded::Random;
 use crate::store::faulty::{Failure, Faults, Faulty};
 use crate::store::memory::{Loss, Memory, MemoryView};
 use crate::store::{Membership, SnapshotPiece, Stamp, Store};
+use tresor_testkit::random::Random;
 
 const CLUSTER: [u8; 16] = *b"a simulated one!";
 /// Members that there ever are.

@@ -6,9 +6,9 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType as Type};
 use super::harness::{Few, config, id, stamp};
 use crate::raft::simulation::Register;
 use crate::raft::{Core, Refused, bounds};
-use crate::seeded::{Random, for_seeds};
 use crate::store::memory::Memory;
 use crate::store::{ENTRY_BYTES_MAX, Store};
+use tresor_testkit::random::{Random, for_seeds};
 
 fn follower() -> Few<Register, Memory> {
     let mut few = Few::founded([(); 3].map(|()| Memory::new()));

@@ -7,8 +7,9 @@ mod scripted;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::simulation::{ClientError, Register, Report, Settings, run};
-use crate::seeded::for_seeds;
 use crate::store::faulty::Lie;
+use tresor_testkit::random::for_seeds;
+use tresor_testkit::tier::share;
 
 /// Seeds until which each lie and each careless caller must have been noticed. The slowest takes a dozen.
 const NOTICED_BY: u64 = 100;
@@ -29,7 +30,7 @@ fn check(seeds: std::ops::Range<u64>, settings: &Settings) -> (u64, Report) {
 /// That a run of rough seeds was rough, and did something all the same.
 fn assert_eventful((runs, sum): (u64, Report)) {
     // A single seed that is replayed may be a quiet one.
-    if runs < 50 {
+    if runs < 25 {
         return;
     }
     let each = [
@@ -60,12 +61,12 @@ fn a_calm_cluster_does_its_work() {
 
 #[test]
 fn three_members_agree_whatever_happens() {
-    assert_eventful(check(0..100, &Settings::rough(3)));
+    assert_eventful(check(0..share(100), &Settings::rough(3)));
 }
 
 #[test]
 fn five_members_agree_whatever_happens() {
-    assert_eventful(check(0..100, &Settings::rough(5)));
+    assert_eventful(check(0..share(100), &Settings::rough(5)));
 }
 
 #[test]
@@ -74,8 +75,8 @@ fn members_that_come_and_go_agree_whatever_happens() {
         changes: 10,
         ..Settings::rough(3)
     };
-    let (runs, sum) = check(0..100, &settings);
-    assert!(runs < 50 || (sum.changes > 5 * runs && sum.joint > runs), "{sum:?}");
+    let (runs, sum) = check(0..share(100), &settings);
+    assert!(runs < 25 || (sum.changes > 5 * runs && sum.joint > runs), "{sum:?}");
     assert_eventful((runs, sum));
 }
 

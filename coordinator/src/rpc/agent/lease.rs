@@ -15,7 +15,8 @@ use crate::view::machine::target_message;
 
 /// Why a lease that was just given cannot be told.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LeaseError {
+pub enum LeaseError {
+    /// The attempt does not run any more.
     #[error("the lease has ended")]
     Ended,
     /// What it is about is not there, which the log excludes.
@@ -24,7 +25,10 @@ pub(crate) enum LeaseError {
 }
 
 /// The lease of a running attempt, still without the vault's key.
-pub(crate) fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Result<v1::Lease, LeaseError> {
+///
+/// # Errors
+/// If the attempt has ended.
+pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Result<v1::Lease, LeaseError> {
     let job = state.jobs().get(&job_id).ok_or(LeaseError::Ended)?;
     let attempt = job
         .running()
@@ -170,7 +174,7 @@ fn damage(state: &State, job: &Job) -> Damage {
 }
 
 /// What a worker has to know of a vault to read there, still without its key.
-pub(in crate::rpc) fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVault {
+pub fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVault {
     let (claim, cluster, header) = match vault.state {
         VaultState::Ready(claim) | VaultState::Deleting { claim, .. } => {
             (claim.n, claim.cluster, claim.header.to_vec())
@@ -220,7 +224,8 @@ pub(super) fn lists(state: &State, vault: VaultId) -> Lists {
     })
 }
 
-pub(super) fn list_name(list: &ListRow) -> v1::ListName {
+/// A list of packs, as messages name it.
+pub fn list_name(list: &ListRow) -> v1::ListName {
     v1::ListName {
         cluster: list.name.cluster,
         begin: list.name.begin,

@@ -19,7 +19,7 @@
 mod apart;
 mod conditions;
 mod contents;
-pub(super) mod lease;
+pub mod lease;
 mod machines;
 mod regrant;
 mod reports;

@@ -379,7 +379,7 @@ async fn leases_of_restores_verifies_and_catalogues_say_what_they_are_about() {
     assert_eq!(work.index, lease.id.unwrap().epoch);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_waits_for_work_gets_it_as_soon_as_there_is_some() {
     let mut story = Story::with_vault().await;
     let none = story.next_with(story.w1, 0).await.unwrap();
@@ -433,7 +433,7 @@ async fn a_worker_without_free_permits_waits_and_gets_nothing() {
     assert!(story.next(story.w1).await.unwrap().is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_waits_is_told_when_the_leader_changes_or_the_coordinator_stops() {
     let story = Story::with_vault().await;
     let ask = || {

@@ -302,7 +302,7 @@ async fn streams_and_calls_that_wait_pass_through() {
         };
         asking.next_lease(request).await
     });
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    tresor_testkit::wait::observe(Duration::from_millis(200)).await;
     assert!(!wait.is_finished(), "there is no work yet");
     let secret = [9; 32];
     let key = pair.cluster.key.wrap_for_log(Purpose::VaultKey(MAIN), &secret).unwrap();
@@ -435,7 +435,7 @@ async fn a_call_that_was_handed_on_is_not_handed_on_again() {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_gone_is_to_be_asked_again_and_one_that_comes_is_waited_for() {
+async fn long_a_leader_that_is_gone_is_to_be_asked_again_and_one_that_comes_is_waited_for() {
     let mut pair = Pair::new().await;
     let token = pair.cluster.token(&mut pair.leader, "admin", None);
     pair.catch_up();

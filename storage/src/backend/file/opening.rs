@@ -78,14 +78,10 @@ mod tests {
         });
         let is_late = |opened: Result<()>| opened.is_err_and(|error| error.kind() == ErrorKind::TimedOut);
         assert!(is_late(hangs));
-        let long = Duration::from_secs(60);
+        let long = tresor_testkit::wait::HANG;
         assert!(is_late(in_time(path, long, |_| Ok(()))), "a thread waits for it");
         drop(answers);
-        let answers_again = (0..1000).any(|_| {
-            std::thread::sleep(Duration::from_millis(5));
-            in_time(path, long, |_| Ok(())).is_ok()
-        });
-        assert!(answers_again);
+        tresor_testkit::wait::until("the folder is asked again", || in_time(path, long, |_| Ok(())).is_ok());
     }
 
     #[test]

@@ -138,6 +138,8 @@ fn is_sound(rest: &[u8]) -> bool {
     let Some(sealed) = rest.get(FRAME_HEADER..FRAME_HEADER + length) else {
         return false;
     };
+    #[cfg(test)]
+    crate::checksummed::add(sealed.len());
     crc32c::crc32c_append(crc32c::crc32c(&rest[..24]), sealed) == number(24)
 }
 

@@ -468,10 +468,11 @@ async fn bytes_made_to_look_like_frames_take_bounded_time() {
             bytes.extend_from_slice(&fakes);
         }
     });
-    let start = std::time::Instant::now();
+    let before = crate::checksummed::bytes();
     let (report, _) = rebuilt(&vault).await;
     assert_eq!(report.findings.len(), 1);
-    assert!(start.elapsed().as_secs() < 20, "{:?}", start.elapsed());
+    let checked = crate::checksummed::bytes() - before;
+    assert!((1 << 20..20 * (20 << 20)).contains(&checked), "{checked} bytes");
 }
 
 #[cfg(feature = "rocks")]

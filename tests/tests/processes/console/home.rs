@@ -90,7 +90,7 @@ fn a_disk_is_protected_backed_up_and_restored_by_clicks() {
 }
 
 #[test]
-fn whatever_a_thing_is_called_it_is_text_and_every_page_can_be_used() {
+fn long_whatever_a_thing_is_called_it_is_text_and_every_page_can_be_used() {
     let Some(mut browser) = Browser::start_or_skipped("pages that everybody can use") else {
         return;
     };
@@ -128,7 +128,7 @@ fn whatever_a_thing_is_called_it_is_text_and_every_page_can_be_used() {
 }
 
 #[test]
-fn a_node_that_starts_takes_over_from_the_console() {
+fn long_a_node_that_starts_takes_over_from_the_console() {
     let Some(mut browser) = Browser::start_or_skipped("a console whose node goes to another process") else {
         return;
     };

@@ -76,7 +76,6 @@ fn fetched(address: &str, cookie: &str) -> (f64, usize) {
 }
 
 #[test]
-#[ignore = "protects 100,000 items, which takes minutes"]
 fn long_pages_of_100_000_items_are_small_and_quick() {
     start_from_now_on(Some(&optimised()));
     let mut cluster = Cluster::start(1);

@@ -41,7 +41,7 @@ pub(super) fn sign_in(browser: &mut Browser, token: &str) {
 }
 
 #[test]
-fn a_dead_hosts_items_come_back_elsewhere_by_clicks() {
+fn long_a_dead_hosts_items_come_back_elsewhere_by_clicks() {
     let Some(mut browser) = Browser::start_or_skipped("the console of a cluster whose host dies") else {
         return;
     };
@@ -152,7 +152,7 @@ fn every_page_can_be_used(browser: &mut Browser, console: &Console) {
 }
 
 #[test]
-fn people_may_do_what_their_role_allows_until_their_session_ends() {
+fn long_people_may_do_what_their_role_allows_until_their_session_ends() {
     let Some(mut browser) = Browser::start_or_skipped("roles and sessions in the console") else {
         return;
     };

@@ -42,7 +42,7 @@ pub struct VaultStore {
 
 impl VaultStore {
     /// Whether an attempt writes to it.
-    pub(crate) fn is_written(&self) -> bool {
+    pub fn is_written(&self) -> bool {
         self.is_direct && self.standing == StoreStanding::Counts
     }
 }

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 use bytes::{Bytes, BytesMut};
+use tresor_testkit::wait::limit;
 
 use super::*;
 use crate::live::orders;
@@ -102,7 +103,7 @@ impl Daemon {
 
     async fn connect(&self) -> Qmp {
         let socket = self.folder.path().join("qmp");
-        let connected = tokio::time::timeout(TASK_MAX, Qmp::connect(&socket));
+        let connected = tokio::time::timeout(limit(TASK_MAX), Qmp::connect(&socket));
         connected.await.unwrap().unwrap()
     }
 }

@@ -1,9 +1,9 @@
 //! The client against servers of our own, in memory: what is asked, what comes back, and how long it takes.
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
 
 use tokio::io::AsyncWriteExt as _;
+use tokio::time::Instant;
 use tresor_vocabulary::failure::Kind;
 
 use super::super::NbdErrno;
@@ -136,13 +136,11 @@ async fn data_that_moves_to_the_scratch_file_during_a_question_is_found_by_the_n
     assert_eq!(client.allocated_then(all).await.unwrap(), [all]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_server_that_takes_no_goodbye_is_left_in_time() {
-    let (ours, mut theirs) = UnixStream::pair().unwrap();
+    let (ours, mut theirs) = test_server::pair();
     theirs.write_all(&test_server::handshake(1 << 20, 1)).await.unwrap();
-    let client = NbdClient::over(vec![ours.into()], &NbdOptions::default())
-        .await
-        .unwrap();
+    let client = NbdClient::over(vec![ours], &NbdOptions::default()).await.unwrap();
     let begun = Instant::now();
     client.disconnect_within(Duration::from_millis(50)).await;
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
@@ -225,9 +223,8 @@ async fn a_read_only_export_is_not_written_to() {
     assert_eq!(disk.bytes.lock().unwrap()[0], 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn sixteen_requests_in_flight_hide_latency_eight_fold() {
-    // Beside other tests, the reads alone take a tenth of a second. The latency must be far longer, or this would measure the processor.
     const LATENCY: Duration = Duration::from_millis(400);
     let mut took = Vec::new();
     for (in_flight, reads) in [(1, 4_u32), (16, 96)] {
@@ -245,7 +242,6 @@ async fn sixteen_requests_in_flight_hide_latency_eight_fold() {
             .await
             .unwrap();
         took.push(start.elapsed() / reads);
-        // Counted, which no busy machine can spoil.
         assert_eq!(disk.in_flight_max.load(Ordering::SeqCst), in_flight);
     }
     assert!(
@@ -256,7 +252,7 @@ async fn sixteen_requests_in_flight_hide_latency_eight_fold() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dropped_request_harms_no_other() {
     let disk = Arc::new(Disk {
         latency: Duration::from_millis(20),
@@ -290,7 +286,7 @@ async fn a_dead_connection_fails_all_that_waits_and_all_to_come() {
     ));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_server_is_given_up_in_every_state() {
     let full = test_server::handshake(1 << 20, 1);
     for cut in [0, 5, 18, 30, full.len() - 1] {

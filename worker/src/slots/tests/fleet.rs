@@ -26,6 +26,7 @@ use tresor_storage::throttle::{Pace, Throttle};
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::{Vault, VaultReader};
 use tresor_storage::verify::Marks;
+use tresor_testkit::wait::Wait;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId, VaultId, WorkerId};
 
@@ -341,12 +342,10 @@ impl Fleet {
     /// Waits until a worker has heard of the newest map.
     pub(super) async fn hears(&self, worker: u64) {
         let version = self.log.map().version;
-        let heard = async {
-            while self.members[&worker].owner.version().await != version {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), heard).await.unwrap();
+        let wait = Wait::within(Duration::from_secs(60));
+        while self.members[&worker].owner.version().await != version {
+            wait.tick("heard").await;
+        }
     }
 
     /// Copies a worker's databases, while nothing is written to them.
@@ -404,15 +403,13 @@ impl Fleet {
     /// Waits until every owner goes by the newest list.
     pub(super) async fn goes_by_list(&self) {
         let newest = self.log.state().list.map(|list| list.number);
-        let all = async {
-            for member in self.members.values() {
-                let owned = member.owner.vault(self.vault.id).unwrap();
-                while owned.index().list().map(|by| by.number) != newest {
-                    tokio::time::sleep(Duration::from_millis(2)).await;
-                }
+        let wait = Wait::begin();
+        for member in self.members.values() {
+            let owned = member.owner.vault(self.vault.id).unwrap();
+            while owned.index().list().map(|by| by.number) != newest {
+                wait.tick("all go by the list").await;
             }
-        };
-        tokio::time::timeout(Duration::from_secs(60), all).await.unwrap();
+        }
     }
 
     /// What a worker has in its index, in order.
@@ -457,42 +454,38 @@ impl Fleet {
 
     /// Waits until every worker that is reached holds what it was granted, whole.
     pub(super) async fn whole(&self) {
-        let all = async {
-            loop {
-                let renewals = self.log.renewals();
-                if self.renewals_told.swap(renewals, Ordering::Relaxed) != renewals {
-                    // As coordinators do by themselves.
-                    self.publish();
-                }
-                let map = self.log.map();
-                let mut holds = true;
-                for (worker, member) in &self.members {
-                    let is_up = self.net.members.lock().unwrap()[worker].1.load(Ordering::Relaxed);
-                    holds &= !is_up || member.owner.version().await == map.version;
-                }
-                let is_whole = holds
-                    && self.members.iter().all(|(worker, member)| {
-                        let mine = map.of(WorkerId(*worker), self.life(*worker));
-                        let mut mine: BTreeMap<u16, u64> = mine.map(|(slot, grant)| (slot, grant.since)).collect();
-                        let Some(vault) = member.owner.vault(self.vault.id) else {
-                            return mine.is_empty();
-                        };
-                        for (slot, row) in vault.index().rocks().slots() {
-                            if row.complete && mine.get(&slot) == Some(&row.since) {
-                                mine.remove(&slot);
-                            }
-                        }
-                        mine.is_empty()
-                    });
-                if is_whole {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
+        let wait = Wait::begin();
+        loop {
+            let renewals = self.log.renewals();
+            if self.renewals_told.swap(renewals, Ordering::Relaxed) != renewals {
+                // As coordinators do by themselves.
+                self.publish();
             }
-        };
-        tokio::time::timeout(Duration::from_secs(60), all)
-            .await
-            .expect("slots became whole");
+            let map = self.log.map();
+            let mut holds = true;
+            for (worker, member) in &self.members {
+                let is_up = self.net.members.lock().unwrap()[worker].1.load(Ordering::Relaxed);
+                holds &= !is_up || member.owner.version().await == map.version;
+            }
+            let is_whole = holds
+                && self.members.iter().all(|(worker, member)| {
+                    let mine = map.of(WorkerId(*worker), self.life(*worker));
+                    let mut mine: BTreeMap<u16, u64> = mine.map(|(slot, grant)| (slot, grant.since)).collect();
+                    let Some(vault) = member.owner.vault(self.vault.id) else {
+                        return mine.is_empty();
+                    };
+                    for (slot, row) in vault.index().rocks().slots() {
+                        if row.complete && mine.get(&slot) == Some(&row.since) {
+                            mine.remove(&slot);
+                        }
+                    }
+                    mine.is_empty()
+                });
+            if is_whole {
+                return;
+            }
+            wait.tick("slots become whole").await;
+        }
     }
 
     /// The index as a session on `worker` sees it.

@@ -17,6 +17,7 @@ use tresor_storage::ids::{ChunkId, PackId, PartId, Writer};
 use tresor_storage::index::{Answer, ChunkIndex as _, IndexError, IndexSession};
 use tresor_storage::throttle::Rates;
 use tresor_storage::vault::VaultReader;
+use tresor_testkit::wait::{Wait, observation, observe};
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::SessionId;
 
@@ -29,7 +30,7 @@ use crate::backup::Shares as _;
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn eight_first_backups_of_clones_on_four_workers_store_little_more_than_one() {
+async fn long_eight_first_backups_of_clones_on_four_workers_store_little_more_than_one() {
     let fleet = Fleet::new(4).await;
     let disk = fleet.disk("clone.img", 96, 1);
     let once = Fleet::new(1).await;
@@ -70,7 +71,7 @@ async fn an_owner_that_is_cut_off_costs_duplicates_and_no_backup() {
     let other = fleet.back_up(2, &disk, None);
     // What goes to the owner that is away is sent again beside the backup; its slots go to others meanwhile.
     let (second, ()) = tokio::join!(other, async {
-        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        observe(Duration::from_millis(300)).await;
         // Only the slots of the third worker move.
         fleet.deal(&[1, 2, 1, 1, 2, 2]);
         fleet.tell(1);
@@ -126,7 +127,7 @@ async fn an_owner_that_is_away_is_no_proof_that_there_is_no_copy() {
     assert!(error.is_unseen() && error.kind() == Kind::Retry, "{error}");
     let patient = reader(index.waiting(MINUTE));
     let (read, ()) = tokio::join!(patient.chunk(chunk, nowhere), async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        observe(Duration::from_millis(100)).await;
         fleet.deal(&[1]);
         fleet.tell(1);
         fleet.whole().await;
@@ -147,8 +148,9 @@ async fn slots_that_move_before_a_commit_are_asked_again_and_the_same_point_coun
         let (moved, wait) = std::sync::mpsc::sync_channel::<()>(1);
         let telling = async {
             // The log moves the slots right before the commit; workers hear of it a moment later.
+            let pace = Wait::begin();
             while log.refused() == 0 && wait.try_recv().is_err() {
-                tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+                pace.tick("the fleet goes on").await;
             }
             fleet.publish();
         };
@@ -179,8 +181,9 @@ async fn inserts_at_an_owner_that_lost_its_slots_unheard_count_for_nothing() {
     // In the log half of worker 2's are worker 1's. Neither worker 2, who takes what is inserted, nor who inserts has heard of it.
     fleet.deal(&[1, 1, 1, 2]);
     let telling = async {
+        let pace = Wait::begin();
         while fleet.log.refused() == 0 && fleet.log.points() == 0 {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            pace.tick("the fleet goes on").await;
         }
         fleet.publish();
     };
@@ -219,14 +222,10 @@ async fn an_owner_answers_only_under_the_grant_that_is_named() {
     fleet.regrant(1, true);
     fleet.publish();
     // The same worker, the same process: the former grant is over all the same.
-    let held = async {
-        while ask(1).await.unwrap() != [None] {
-            tokio::time::sleep(std::time::Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(std::time::Duration::from_secs(10), held)
-        .await
-        .unwrap();
+    let wait = Wait::within(std::time::Duration::from_secs(10));
+    while ask(1).await.unwrap() != [None] {
+        wait.tick("held").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -258,17 +257,13 @@ async fn a_session_that_was_over_when_the_map_was_read_is_refused() {
         id: ChunkId([9; 32]),
         epoch: 3,
     };
-    let wait = async {
-        loop {
-            match owner.insert(fleet.vault.id, session, vec![(asked, at)], 0).await {
-                Err(PeerError::Fenced(_)) => return,
-                _ => tokio::time::sleep(std::time::Duration::from_millis(2)).await,
-            }
-        }
-    };
-    tokio::time::timeout(std::time::Duration::from_secs(10), wait)
-        .await
-        .unwrap();
+    let wait = Wait::within(Duration::from_secs(10));
+    while !matches!(
+        owner.insert(fleet.vault.id, session, vec![(asked, at)], 0).await,
+        Err(PeerError::Fenced(_))
+    ) {
+        wait.tick("the session is refused").await;
+    }
     assert!(matches!(
         owner.lookup(fleet.vault.id, session, vec![asked], 0).await,
         Err(PeerError::Fenced(_))
@@ -364,12 +359,10 @@ async fn an_index_that_is_damaged_while_it_is_used_answers_nothing_before_its_sl
 
     let owner = &fleet.members[&2].owner;
     owner.vault(fleet.vault.id).unwrap().note(&IndexError::Malformed);
-    let renewed = async {
-        while fleet.log.renewals() == 0 {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(MINUTE, renewed).await.unwrap();
+    let wait = Wait::within(MINUTE);
+    while fleet.log.renewals() == 0 {
+        wait.tick("renewed").await;
+    }
     // ◆ Nobody was told of the new grants. Under the former ones nobody is answered from what is there now.
     let asked = Asked { id: ids[0], epoch: 1 };
     let answers = owner.lookup(fleet.vault.id, session, vec![asked], 0).await.unwrap();
@@ -504,7 +497,8 @@ async fn slots_are_made_within_the_limits_of_their_store_and_answer_meanwhile() 
     });
     fleet.regrant(1, false);
     fleet.publish();
-    let made = tokio::time::timeout(std::time::Duration::from_millis(500), fleet.whole()).await;
+    fleet.hears(1).await;
+    let made = tokio::time::timeout(observation(Duration::from_millis(500)), fleet.whole()).await;
     assert!(made.is_err(), "nothing was let through");
     // What is not found yet is stored again, and no backup waits.
     let meanwhile = fleet.back_up(1, &disk, None).await.unwrap();
@@ -593,8 +587,9 @@ async fn lookups_of_a_backup_go_in_few_messages() {
 async fn a_vault_that_is_claimed_later_loses_nothing_that_comes_while_it_is_opened() {
     let fleet = Fleet::without_vault(3);
     let disk = fleet.disk("a.img", 24, 1);
+    let pace = Wait::begin();
     while fleet.members[&3].owner.version().await == 0 {
-        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        pace.tick("the fleet goes on").await;
     }
     fleet.claim();
     // At once: what is not open anywhere takes nothing, and what is sent is sent again until it is.

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tresor_storage::ids::{ChunkId, Location, PackId, PartId, Writer};
 use tresor_storage::index::{ChunkIndex as _, IndexSession};
+use tresor_testkit::wait::{Wait, limit};
 use tresor_vocabulary::ids::{SessionId, VaultId, WorkerId};
 
 use super::MINUTE;
@@ -30,7 +31,7 @@ async fn an_owner_that_can_keep_nothing_of_a_vault_is_not_waited_for_and_finds_a
         fleet.set_unkept(2, Some(why));
         fleet.claim();
         let disk = fleet.disk("a.img", 24, 1);
-        let first = tokio::time::timeout(MINUTE, fleet.back_up(1, &disk, None)).await;
+        let first = tokio::time::timeout(limit(MINUTE), fleet.back_up(1, &disk, None)).await;
         assert!(first.expect("nobody waits").unwrap().counts.chunks_new > 0);
         assert!(!fleet.log.misses_any(), "{why:?}: nothing is to be made anew for that");
         // ◆ Worker 1 has a list of the packs of that wave of grants, made before there were any.
@@ -48,19 +49,17 @@ async fn an_owner_whose_disk_is_full_is_not_waited_for_and_finds_what_it_lacks_w
     fleet.back_up(1, &disk, None).await.unwrap();
     let owned = fleet.members[&2].owner.vault(fleet.vault.id).unwrap();
     owned.index().is_full.store(true, Ordering::Relaxed);
-    let first = tokio::time::timeout(MINUTE, fleet.back_up(1, &other, None)).await;
+    let first = tokio::time::timeout(limit(MINUTE), fleet.back_up(1, &other, None)).await;
     assert!(first.expect("nobody waits").unwrap().counts.chunks_new > 0);
     assert!(!fleet.log.misses_any());
     assert!(owned.index().lacks().await);
     let known = fleet.back_up(1, &disk, None).await.unwrap();
     assert_eq!(known.counts.chunks_new, 0, "what it has it knows");
     owned.index().is_full.store(false, Ordering::Relaxed);
-    let filled = async {
-        while owned.index().lacks().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(MINUTE, filled).await.unwrap();
+    let wait = Wait::within(MINUTE);
+    while owned.index().lacks().await {
+        wait.tick("filled").await;
+    }
     fleet.whole().await;
     let again = fleet.back_up(2, &other, None).await.unwrap();
     assert_eq!(again.counts.chunks_new, 0);
@@ -81,7 +80,7 @@ async fn slots_that_come_to_a_full_disk_hold_up_nobody_and_are_filled_when_there
     fleet.deal(&[1, 2]);
     fleet.publish();
     fleet.hears(2).await;
-    let first = tokio::time::timeout(MINUTE, fleet.back_up(1, &other, None)).await;
+    let first = tokio::time::timeout(limit(MINUTE), fleet.back_up(1, &other, None)).await;
     assert!(first.expect("nobody waits").unwrap().counts.chunks_new > 0);
     assert!(!fleet.log.misses_any(), "nothing is to be made anew for that");
     owned.index().is_full.store(false, Ordering::Relaxed);
@@ -136,7 +135,7 @@ async fn an_owner_that_cannot_write_down_what_it_lacks_is_named_by_the_commit_an
     let owned = fleet.members[&2].owner.vault(fleet.vault.id).unwrap();
     owned.index().is_mute.store(true, Ordering::Relaxed);
     owned.index().is_full.store(true, Ordering::Relaxed);
-    let first = tokio::time::timeout(MINUTE, fleet.back_up(1, &disk, None)).await;
+    let first = tokio::time::timeout(limit(MINUTE), fleet.back_up(1, &disk, None)).await;
     assert!(first.expect("nobody waits").unwrap().counts.chunks_new > 0);
     assert!(fleet.log.misses_any());
 }
@@ -152,13 +151,11 @@ async fn a_vault_that_is_closed_where_nothing_can_be_written_is_named_by_commits
         owned.index().is_full.store(true, Ordering::Relaxed);
     }
     fleet.set_unkept(2, Some(Unkept::Beyond));
-    let closed = async {
-        while fleet.members[&2].owner.vault(fleet.vault.id).is_some() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(MINUTE, closed).await.unwrap();
-    let first = tokio::time::timeout(MINUTE, fleet.back_up(1, &disk, None)).await;
+    let wait = Wait::within(MINUTE);
+    while fleet.members[&2].owner.vault(fleet.vault.id).is_some() {
+        wait.tick("closed").await;
+    }
+    let first = tokio::time::timeout(limit(MINUTE), fleet.back_up(1, &disk, None)).await;
     assert!(first.expect("nobody waits").unwrap().counts.chunks_new > 0);
     assert!(fleet.log.misses_any());
 }
@@ -171,12 +168,10 @@ async fn an_index_that_takes_nothing_though_there_is_space_is_made_anew() {
     owned.index().is_stuck.store(true, Ordering::Relaxed);
     fleet.back_up(1, &disk, None).await.unwrap();
     drop(owned);
-    let renewed = async {
-        while fleet.log.renewals() == 0 {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(MINUTE, renewed).await.unwrap();
+    let wait = Wait::within(MINUTE);
+    while fleet.log.renewals() == 0 {
+        wait.tick("renewed").await;
+    }
     fleet.whole().await;
     let again = fleet.back_up(2, &disk, None).await.unwrap();
     assert_eq!(again.counts.chunks_new, 0);
@@ -187,12 +182,10 @@ async fn what_was_not_kept_before_a_restart_is_found_after_it() {
     let mut fleet = Fleet::new(2).await;
     let disk = fleet.disk("a.img", 16, 1);
     fleet.set_unkept(2, Some(Unkept::Beyond));
-    let closed = async {
-        while fleet.members[&2].owner.vault(fleet.vault.id).is_some() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(MINUTE, closed).await.unwrap();
+    let wait = Wait::within(MINUTE);
+    while fleet.members[&2].owner.vault(fleet.vault.id).is_some() {
+        wait.tick("closed").await;
+    }
     fleet.back_up(1, &disk, None).await.unwrap();
     assert!(!fleet.log.misses_any());
     fleet.stop(2).await;
@@ -212,12 +205,10 @@ async fn a_worker_that_had_no_slots_for_a_while_asks_for_the_vaults_again() {
     fleet.deal(&[1]);
     // It is told of no vaults, and closes what it has.
     fleet.tell_of_vaults();
-    let closed = async {
-        while fleet.members[&2].owner.vault(fleet.vault.id).is_some() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(MINUTE, closed).await.unwrap();
+    let wait = Wait::within(MINUTE);
+    while fleet.members[&2].owner.vault(fleet.vault.id).is_some() {
+        wait.tick("closed").await;
+    }
     fleet.deal(&[1, 2]);
     fleet.publish();
     fleet.whole().await;

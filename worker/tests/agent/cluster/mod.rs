@@ -15,6 +15,8 @@ use tresor_storage::keys::{Key, Unlock};
 use tresor_storage::vault::Vault;
 use tresor_storage::vault::create::open_header;
 use tresor_storage::vault::revisions::open_keys;
+use tresor_testkit::wait::limit;
+pub(crate) use tresor_testkit::wait::until_async as until;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_worker::agent::port::{BackupWork, FirstSlot, RestoreWork, VerifyWork, Work, WorkDisk};
 use tresor_worker::agent::{self, AgentConfig, AgentError};
@@ -46,7 +48,7 @@ impl Running {
     /// Tells it to stop, and waits for that.
     pub(crate) async fn stop(self) {
         self.shutdown.cancel();
-        tokio::time::timeout(PATIENCE, self.task)
+        tokio::time::timeout(limit(PATIENCE), self.task)
             .await
             .unwrap()
             .unwrap()
@@ -217,14 +219,5 @@ impl Cluster {
         walk(&self.path("store").join(folder), &mut names);
         names.sort();
         names
-    }
-}
-
-/// Waits until something is so.
-pub(crate) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begin = std::time::Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < PATIENCE, "waited in vain: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

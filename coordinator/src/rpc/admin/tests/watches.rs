@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use tresor_testkit::wait::limit;
 
 use super::*;
 use crate::lead::presence::{JobProgress, SaidLease};
@@ -13,7 +14,7 @@ async fn watch(cluster: &Cluster, id: JobId) -> Result<crate::rpc::admin::watch:
 }
 
 async fn next(stream: &mut crate::rpc::admin::watch::JobStream) -> Option<Result<v1::Job, Status>> {
-    tokio::time::timeout(Duration::from_secs(10), stream.next())
+    tokio::time::timeout(limit(Duration::from_secs(10)), stream.next())
         .await
         .unwrap()
 }

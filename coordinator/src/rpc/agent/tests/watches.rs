@@ -57,7 +57,7 @@ async fn ends(updates: &mut Updates) -> Status {
     status
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_tells_all_first_and_then_what_changed_within_a_second() {
     let mut story = Story::begin();
     let s1 = serves(&mut story.node, "s1");
@@ -91,7 +91,7 @@ async fn a_watch_tells_all_first_and_then_what_changed_within_a_second() {
     assert!(update.slots.unwrap().runs.is_empty(), "what it had is nobody's");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sessions_that_open_are_told_with_the_next_map_and_not_by_themselves() {
     let mut story = Story::with_vault().await;
     let s1 = serves(&mut story.node, "s1");
@@ -110,7 +110,7 @@ async fn sessions_that_open_are_told_with_the_next_map_and_not_by_themselves() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn two_that_watch_are_told_the_same() {
     let mut story = Story::begin();
     let s1 = serves(&mut story.node, "s1");
@@ -122,7 +122,7 @@ async fn two_that_watch_are_told_the_same() {
     assert_eq!(soon(&mut a).await, soon(&mut b).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_is_for_the_last_life_of_a_worker_and_ends_with_it() {
     let mut story = Story::begin();
     let s1 = serves(&mut story.node, "s1");
@@ -137,7 +137,7 @@ async fn a_watch_is_for_the_last_life_of_a_worker_and_ends_with_it() {
     assert_eq!(info(&ends(&mut updates).await).kind, "missing");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_coordinator_tells_it_and_it_ends_when_that_one_stops() {
     let story = Story::begin();
     story.node.set_leader(MemberId(2));
@@ -147,7 +147,7 @@ async fn every_coordinator_tells_it_and_it_ends_when_that_one_stops() {
     assert_eq!(info(&ends(&mut updates).await).kind, "retry");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_coordinator_that_knows_of_no_leader_is_not_believed_for_long() {
     let mut story = Story::begin();
     story.service.watches.leaderless = Duration::from_millis(1500);
@@ -161,7 +161,7 @@ async fn a_coordinator_that_knows_of_no_leader_is_not_believed_for_long() {
     assert!(took >= Duration::from_millis(1500), "{took:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keys_of_claimed_vaults_go_to_who_serves_and_that_is_noted_once_for_a_life() {
     let mut story = Story::with_vault().await;
     let s1 = serves(&mut story.node, "s1");
@@ -203,7 +203,7 @@ async fn keys_of_claimed_vaults_go_to_who_serves_and_that_is_noted_once_for_a_li
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_does_not_reach_a_vaults_store_is_told_so_and_gets_no_key() {
     let mut story = Story::with_vault().await;
     let s1 = serves(&mut story.node, "s1");
@@ -222,7 +222,7 @@ async fn who_does_not_reach_a_vaults_store_is_told_so_and_gets_no_key() {
     assert_eq!((told.vaults.len(), told.beyond), (0, vec![MAIN.0.to_vec().into()]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_owner_that_lost_what_it_had_is_granted_its_slots_again_once_and_no_others() {
     let mut story = Story::begin();
     let (s1, s2) = (serves(&mut story.node, "s1"), serves(&mut story.node, "s2"));
@@ -252,7 +252,7 @@ async fn an_owner_that_lost_what_it_had_is_granted_its_slots_again_once_and_no_o
     assert_eq!(epochs(&story), expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_commit_that_rests_on_a_moved_slot_is_told_so_and_taken_under_the_same_lease_after_it() {
     let mut story = Story::with_vault().await;
     let s1 = serves(&mut story.node, "s1");
@@ -293,7 +293,7 @@ fn limit(subject: LimitSubject, upload: u64, concurrency: Option<u32>) -> Comman
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn limits_are_told_within_a_second_to_whom_they_bind() {
     let mut story = Story::with_vault().await;
     let mut updates = story.watch(story.w1, LIFE).await.unwrap();
@@ -323,7 +323,7 @@ async fn limits_are_told_within_a_second_to_whom_they_bind() {
     assert_eq!(soon(&mut updates).await.limits.unwrap().limits.len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_comes_with_the_limit_of_its_job_and_what_is_told_says_which_leases_it_knows() {
     let mut story = Story::with_vault().await;
     let item = story.node.protects("web", MAIN, None);
@@ -344,7 +344,7 @@ async fn a_lease_comes_with_the_limit_of_its_job_and_what_is_told_says_which_lea
     assert_eq!(story.backup("db").await.limit, None);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn jobs_with_limits_are_queued_between_two_choices_and_not_during_one() {
     let mut story = Story::with_vault().await;
     story.node.protects("web", MAIN, None);
@@ -376,7 +376,7 @@ async fn jobs_with_limits_are_queued_between_two_choices_and_not_during_one() {
     assert_eq!(lease.limit.unwrap().upload, Some(7000));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn beats_divide_a_limit_among_the_workers_with_jobs_under_it() {
     let mut story = Story::with_vault().await;
     *story.service.services.presence.lock().unwrap() = crate::lead::presence::Presence::of_one_command();
@@ -415,7 +415,7 @@ async fn beats_divide_a_limit_among_the_workers_with_jobs_under_it() {
     assert_eq!(share(&answer), (500_000, false));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_worker_that_works_for_others_under_a_limit_has_a_share_of_it_too() {
     let mut story = Story::with_vault().await;
     *story.service.services.presence.lock().unwrap() = crate::lead::presence::Presence::of_one_process();
@@ -447,7 +447,7 @@ async fn a_worker_that_works_for_others_under_a_limit_has_a_share_of_it_too() {
     assert_eq!(share(&answer), (500_000, false));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_reads_a_range_for_another_is_told_of_that_lease_and_of_no_other() {
     let mut story = Story::with_vault().await;
     let helper = serves(&mut story.node, "s1");

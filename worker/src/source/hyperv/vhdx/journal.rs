@@ -287,8 +287,11 @@ mod tests {
         let sectors = 4096;
         let mut head = entry(&ID, 1, 0, [SIZE; 2], &[]);
         head[8..12].copy_from_slice(&((sectors * PAGE) as u32).to_le_bytes());
-        let begun = std::time::Instant::now();
+        let wait = tresor_testkit::wait::Wait::within(std::time::Duration::from_secs(5));
         assert!(replay(&head.repeat(sectors), &ID, SIZE).unwrap().is_empty());
-        assert!(begun.elapsed().as_secs() < 5, "{:?}", begun.elapsed());
+        wait.check("the journal is read");
+        // Each claim is refused before its checksum is computed.
+        let journal = head.repeat(sectors);
+        assert!(Entry::parse(journal.as_chunks().0, 0, &ID).is_none());
     }
 }

@@ -75,6 +75,7 @@ impl Coordinator for AsWorker {
     async fn next_lease(&self, life: Life, free: u32, wait: Duration) -> Result<Option<Offer>, CallError> {
         if free == 0 {
             // Here is no work that needs no permit.
+            // Real time: a long poll. No test depends on its length.
             tokio::time::sleep(wait.min(Duration::from_millis(300))).await;
             return Ok(None);
         }
