@@ -69,7 +69,7 @@ impl<'a> Cursor<'a> {
 pub(super) fn encode(locations: &[Location], out: &mut Vec<u8>) {
     let mut packs: BTreeMap<PackId, u16> = BTreeMap::new();
     let mut pack_list = Vec::new();
-    let mut frames: BTreeMap<(PackId, u32), u16> = BTreeMap::new();
+    let mut frames: BTreeMap<(PackId, u32, u32), u16> = BTreeMap::new();
     let mut frame_list = Vec::new();
     let mut rows = Vec::with_capacity(locations.len());
     for location in locations {
@@ -77,7 +77,9 @@ pub(super) fn encode(locations: &[Location], out: &mut Vec<u8>) {
             pack_list.push(location.pack);
             (pack_list.len() - 1) as u16
         });
-        let frame = *frames.entry((location.pack, location.frame_offset)).or_insert_with(|| {
+        // The length is a part of the key, so that one wrong hint cannot change the others of its frame.
+        let key = (location.pack, location.frame_offset, location.frame_length);
+        let frame = *frames.entry(key).or_insert_with(|| {
             frame_list.push((pack, location.frame_offset, location.frame_length));
             (frame_list.len() - 1) as u16
         });
@@ -156,4 +158,23 @@ pub(super) fn decode(cursor: &mut Cursor<'_>, count: usize) -> Result<Vec<Locati
             })
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_that_disagree_on_the_length_of_a_frame_keep_their_lengths() -> Result<(), FormatError> {
+        let hints = [232, 1000].map(|frame_length| Location {
+            pack: PackId::new(Writer::new(ClusterId(1), SessionId(2), PartId(3)), 0),
+            frame_offset: 96,
+            frame_length,
+            place: 0,
+        });
+        let mut bytes = Vec::new();
+        encode(&hints, &mut bytes);
+        assert_eq!(decode(&mut Cursor::new("hints", &bytes), 2)?, hints);
+        Ok(())
+    }
 }
