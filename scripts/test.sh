@@ -84,7 +84,7 @@ long() {
     install test long machines
     step 'build and lints' linted cargo build --workspace --bins --tests --locked --color never
     step tools installed
-    check benches linted cargo build --workspace --bench '*' --locked --color never
+    check benches linted cargo build --workspace --tests --bench '*' --locked --color never
     check docs env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locked --quiet
     check licences cargo deny --offline --log-level error check bans licenses sources
     check deployment scripts/check-deploy.sh "${CARGO_TARGET_DIR:-target}/debug/tresor"

@@ -182,8 +182,8 @@ fn sources() -> Vec<(PathBuf, String)> {
     }
     let pages = std::fs::read_dir(root().join("docs")).unwrap();
     let pages = pages.map(|entry| entry.unwrap().path());
-    // The reference is what the others are held against, and the format has names of keys that begin like commands.
-    let others = ["cli.md", "format.md"];
+    // The reference is what the others are held against, and the format has names of keys that begin like commands. The page about tests has variables of its own.
+    let others = ["cli.md", "format.md", "testing.md"];
     let pages = pages.filter(|path| {
         path.extension().is_some_and(|kind| kind == "md") && !others.iter().any(|other| path.ends_with(other))
     });
