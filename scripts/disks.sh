@@ -168,7 +168,7 @@ if [ -z "$rebuild" ] && [ -f "$out/done" ]; then
 fi
 [ "$(id -u)" = 0 ] || { say "needs root (sudo -E $0 …): it mounts images and installs systems"; exit 1; }
 for tool in mmdebstrap mke2fs e2fsck unshare; do
-    command -v $tool >/dev/null || { say "$tool is missing: scripts/install-deps.sh --bench"; exit 1; }
+    command -v $tool >/dev/null || { say "$tool is missing: scripts/install-deps.sh bench"; exit 1; }
 done
 mkdir -p "$out"
 exec 9>"$out/.lock"

@@ -115,6 +115,9 @@ test_() {
     command_from curl
     # It writes the dashboards.
     command_from python3
+    command_from git
+    # Tests run the program, and `command -v` would find the shell's own.
+    path_from /bin/kill procps
     flush
     have cargo-nextest || "$(dirname "$0")/deploy-tools.sh" 9>&- || say "no package of cargo-nextest fits this machine"
     cargo_tool cargo-nextest

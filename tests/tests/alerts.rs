@@ -125,12 +125,12 @@ fn promtool(args: &[&str]) -> Option<std::process::Output> {
         Err(error) => {
             assert!(
                 std::env::var_os("CI").is_none(),
-                "promtool is not there: {error}; scripts/install-deps.sh test installs it"
+                "promtool is not there: {error}; scripts/install-deps.sh long installs it"
             );
             #[expect(clippy::print_stderr, reason = "for whoever wonders what was tested")]
             {
                 eprintln!(
-                    "skipped: promtool {} (scripts/install-deps.sh test installs it)",
+                    "skipped: promtool {} (scripts/install-deps.sh long installs it)",
                     args.join(" ")
                 );
             }

@@ -266,11 +266,11 @@ fn is_there() -> bool {
     }
     assert!(
         std::env::var_os("CI").is_none(),
-        "prometheus is not there: scripts/install-deps.sh test"
+        "prometheus is not there: scripts/install-deps.sh long"
     );
     #[expect(clippy::print_stderr, reason = "for whoever wonders what was tested")]
     {
-        eprintln!("skipped: alerts and dashboards on a real Prometheus (scripts/install-deps.sh test installs it)");
+        eprintln!("skipped: alerts and dashboards on a real Prometheus (scripts/install-deps.sh long installs it)");
     }
     false
 }

@@ -211,7 +211,7 @@ fn ran(words: &[&str]) -> Option<Output> {
         Ok(output) => Some(output),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let required = std::env::var("TRESOR_REQUIRE_CLIENTS").is_ok_and(|value| value == "1");
-            let why = format!("{} is not installed; `scripts/install-deps.sh test` does it", words[0]);
+            let why = format!("{} is not installed; `scripts/install-deps.sh long` does it", words[0]);
             assert!(!required, "{why}");
             #[expect(clippy::print_stderr, reason = "a client that does not read is named")]
             {

@@ -5,7 +5,16 @@ use std::path::Path;
 use super::{assert_none, files, read};
 
 /// Calls that use real time, and the arguments with which a timeout only catches a hang or observes.
-const CALLS: [&str; 5] = ["sleep(", "sleep_until(", ".elapsed()", "timeout(", "timeout_at("];
+const CALLS: [&str; 8] = [
+    "sleep(",
+    "sleep_until(",
+    ".elapsed()",
+    "now().duration_since(",
+    "Instant::now() <",
+    "Instant::now() >",
+    "timeout(",
+    "timeout_at(",
+];
 const HARMLESS: [&str; 3] = ["HANG", "limit(", "observation("];
 /// Lets a helper, but no test, use real time. The reason follows it.
 const EXEMPTION: &str = "// Real time: ";
