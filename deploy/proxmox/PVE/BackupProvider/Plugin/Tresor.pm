@@ -6,8 +6,11 @@ package PVE::BackupProvider::Plugin::Tresor;
 use strict;
 use warnings;
 
-use File::Path qw(make_path remove_tree);
-use POSIX qw(strftime);
+use File::Path qw(remove_tree);
+use File::Temp qw(tempdir);
+use Time::HiRes qw(gettimeofday);
+
+use PVE::Tools qw(file_get_contents file_set_contents);
 
 use base qw(PVE::BackupProvider::Plugin::Base);
 
@@ -21,17 +24,10 @@ sub new {
         plugin => $storage_plugin,
         scfg => $scfg,
         log => $log_function,
-        scratch => ($scfg->{'tresor-scratch'} // '/var/tmp') . "/tresor-$$",
     }, $class;
 }
 
 sub provider_name { return 'Tresor'; }
-
-sub archive_name {
-    my ($vmid, $time) = @_;
-
-    return "vm-$vmid/" . strftime('%Y-%m-%dT%H:%M:%SZ', gmtime($time));
-}
 
 sub tresor {
     my ($self, @words) = @_;
@@ -42,7 +38,7 @@ sub tresor {
 sub file {
     my ($self, $name) = @_;
 
-    make_path($self->{scratch}, { mode => 0700 });
+    $self->{scratch} //= tempdir('tresor-XXXXXXXX', DIR => $self->{scfg}->{'tresor-scratch'} // '/var/tmp');
     return "$self->{scratch}/$name";
 }
 
@@ -50,16 +46,14 @@ sub write_file {
     my ($self, $name, $text) = @_;
 
     my $path = $self->file($name);
-    open(my $file, '>', $path) or die "could not write $path: $!\n";
-    print $file $text;
-    close($file) or die "could not write $path: $!\n";
+    file_set_contents($path, $text);
     return $path;
 }
 
 sub clean_up {
     my ($self) = @_;
 
-    remove_tree($self->{scratch});
+    remove_tree(delete($self->{scratch})) if $self->{scratch};
     return;
 }
 
@@ -69,7 +63,7 @@ sub job_init {
     my ($self, $start_time) = @_;
 
     # Whatever is wrong with the home shows before a guest is touched.
-    $self->tresor('vault', 'list');
+    PVE::Storage::Custom::TresorPlugin::require_vault($self->{scfg});
     return;
 }
 
@@ -78,7 +72,16 @@ sub job_cleanup { return; }
 sub backup_init {
     my ($self, $vmid, $vmtype, $start_time) = @_;
 
-    return { 'archive-name' => archive_name($vmid, $start_time) };
+    ($self->{item}) = grep { $_->{item} eq "vm-$vmid" } @{ $self->tresor('item', 'list', '--limit', 0)->{items} };
+    $self->{policy} = $self->{scfg}->{'tresor-policy'} // ($self->{item} // {})->{policy};
+    if (defined($self->{policy}) && $self->tresor('policy', 'show', $self->{policy})->{schedule}) {
+        die "the Tresor policy '$self->{policy}' has a schedule, but only Proxmox can start these backups: use a policy without one\n";
+    }
+
+    # Two backups can have the same $start_time, because it counts whole seconds.
+    my ($seconds, $microseconds) = gettimeofday();
+    $self->{name} = PVE::Storage::Custom::TresorPlugin::name_at($vmid, $seconds, sprintf('.%03d', $microseconds / 1000));
+    return { 'archive-name' => $self->{name} };
 }
 
 sub backup_get_mechanism {
@@ -91,10 +94,35 @@ sub backup_get_mechanism {
 # All data is read each time. Only what changed is stored.
 sub backup_vm_query_incremental { return; }
 
+# Only a host's limit slows down reading. Proxmox runs one backup at a time on a node, so each backup sets its own or removes the last one.
+sub limit_reading {
+    my ($self, $rate) = @_;
+
+    my $host = $self->tresor('worker', 'list')->{workers}->[0]->{host};
+    if ($rate) {
+        $self->tresor('limit', 'set', 'host', $host, '--upload', "${rate}B/s");
+    } elsif (grep { $_->{kind} eq 'host' && $_->{name} eq $host } @{ $self->tresor('limit', 'list')->{limits} }) {
+        $self->tresor('limit', 'remove', 'host', $host);
+    }
+    return;
+}
+
+# The paths of the disks differ in each backup. An item with a policy accepts new paths only when it is protected again.
+sub protect {
+    my ($self, $item, @source) = @_;
+
+    my $known = $self->{item} // {};
+    my @labels = map { ('--label', "$_=$known->{labels}->{$_}") } keys %{ $known->{labels} // {} };
+    $self->tresor('item', 'unprotect', $item, '--yes') if $known->{protected};
+    $self->tresor('item', 'protect', $item, @source, '--policy', $self->{policy}, @labels);
+    return;
+}
+
 sub backup_vm {
     my ($self, $vmid, $guest_config, $volumes, $info) = @_;
 
     my %disks = ($guest => $self->write_file($guest, $guest_config));
+    $disks{ PVE::Storage::Custom::TresorPlugin::marker_disk($self->{name}) } = $self->write_file('name', "$self->{name}\n");
     if (defined(my $rules = $info->{'firewall-config'})) {
         $disks{$firewall} = $self->write_file($firewall, $rules) if length($rules);
     }
@@ -103,12 +131,16 @@ sub backup_vm {
         $disks{$device} = "/proc/$$/fd/" . fileno($volumes->{$device}->{'file-handle'});
     }
     my $item = "vm-$vmid";
-    my @disks = map { "$_=$disks{$_}" } sort keys %disks;
-    my @limits;
-    if (my $rate = $info->{'bandwidth-limit'}) {
-        @limits = ('--limit-upload', (int($rate / 1000) || 1) . 'kB/s');
+    my @source = ((map { "$_=$disks{$_}" } sort keys %disks), '--source-format', 'raw');
+    if (defined($self->{policy})) {
+        $self->protect($item, @source);
+    } else {
+        $self->{log}->('info', "backups of this machine never expire, because the storage has no tresor-policy");
     }
-    my $made = $self->tresor('backup', @disks, '--item', $item, '--source-format', 'raw', @limits);
+    my $rate = $info->{'bandwidth-limit'};
+    $self->limit_reading($rate);
+    my $made = $self->tresor('backup', @source, '--item', $item, $rate ? ('--limit-upload', "${rate}B/s") : ());
+    PVE::Storage::Custom::TresorPlugin::save_archive_name($self->{scfg}, $vmid, $made->{point}, $self->{name});
     $self->{stored} = $made->{bytes_stored};
     $self->{log}->('info', "Tresor made point $made->{point} and stored $made->{bytes_stored} bytes");
     return;
@@ -125,11 +157,18 @@ sub backup_handle_log_file { return; }
 
 # Restores ----------------------------------------------------------------------------------------------------------------------
 
+# Looks a name up once, so that all parts of a restore come from one point.
+sub point {
+    my ($self, $volname) = @_;
+
+    return $self->{points}->{$volname} //= $self->{plugin}->point($self->{scfg}, $volname)->{point};
+}
+
 # Restores one disk of a backup into a file.
 sub restore_disk {
     my ($self, $volname, $disk) = @_;
 
-    my $point = $self->{plugin}->point($self->{scfg}, $volname)->{point};
+    my $point = $self->point($volname);
     my $path = $self->file("$disk.raw");
     $self->tresor('restore', $point, '--disk', $disk, '--to', $path, '--format', 'raw', '--overwrite');
     return $path;
@@ -139,25 +178,16 @@ sub restore_disk {
 sub disks {
     my ($self, $volname) = @_;
 
-    my $point = $self->{plugin}->point($self->{scfg}, $volname)->{point};
-    my $shown = $self->tresor('restore', $point, '--dry-run', '--to', $self->file('disks') . '/');
-    my %disks;
-    for my $disk (@{ $shown->{disks} }) {
-        $disk->{name} =~ m/^([A-Za-z0-9_-]+)$/ or die "tresor named a disk '$disk->{name}'\n";
-        $disks{$1} = int($disk->{size});
-    }
-    return %disks;
+    return PVE::Storage::Custom::TresorPlugin::disks($self->{scfg}, $self->point($volname));
 }
 
 sub settings {
     my ($self, $volname, $disk) = @_;
 
-    my $path = $self->restore_disk($volname, $disk);
-    open(my $file, '<', $path) or die "could not read $path: $!\n";
-    local $/ = undef;
-    my $text = <$file>;
-    close($file);
-    unlink($path);
+    my $text = eval { file_get_contents($self->restore_disk($volname, $disk)) };
+    my $error = $@;
+    $self->clean_up();
+    die $error if $error;
     return $text;
 }
 
@@ -166,26 +196,21 @@ sub restore_get_mechanism { return ('qemu-img', 'qemu'); }
 sub archive_get_guest_config {
     my ($self, $volname) = @_;
 
-    my $text = $self->settings($volname, $guest);
-    $self->clean_up();
-    return $text;
+    return $self->settings($volname, $guest);
 }
 
 sub archive_get_firewall_config {
     my ($self, $volname) = @_;
 
     my %disks = $self->disks($volname);
-    my $text = $disks{$firewall} ? $self->settings($volname, $firewall) : undef;
-    $self->clean_up();
-    return $text;
+    return $disks{$firewall} ? $self->settings($volname, $firewall) : undef;
 }
 
 sub restore_vm_init {
     my ($self, $volname) = @_;
 
     my %disks = $self->disks($volname);
-    delete @disks{ $guest, $firewall };
-    return { map { $_ => { size => $disks{$_} } } keys %disks };
+    return { map { $_ => { size => $disks{$_} } } grep { !m/^(?:$guest|$firewall|name-\d+)\z/ } keys %disks };
 }
 
 sub restore_vm_cleanup {

@@ -1,21 +1,22 @@
 package PVE::Storage::Custom::TresorPlugin;
 
 # Shows the recovery points of a Tresor home as backups in Proxmox VE. PVE::BackupProvider::Plugin::Tresor makes and restores them.
-# docs/machines.md tells how to install both.
+# docs/proxmox.md tells how to install both.
 
 use strict;
 use warnings;
 
 use JSON;
+use POSIX qw(strftime);
 use Time::Local qw(timegm);
 
 use PVE::BackupProvider::Plugin::Tresor;
-use PVE::Tools qw(run_command);
+use PVE::Tools qw(file_get_contents file_set_contents run_command);
 
 use base qw(PVE::Storage::Plugin);
 
 # The first version of the interface that knows backup providers, and the newest that this file was compared with.
-my ($api_first, $api_newest) = (11, 13);
+my ($api_first, $api_newest) = (11, 15);
 
 sub api {
     my $known = UNIVERSAL::can('PVE::Storage', 'APIVER');
@@ -45,6 +46,11 @@ sub properties {
             format => 'pve-storage-path',
             optional => 1,
         },
+        'tresor-policy' => {
+            description => "The Tresor policy that says which backups to keep. It must have no schedule.",
+            type => 'string',
+            optional => 1,
+        },
     };
 }
 
@@ -52,6 +58,7 @@ sub options {
     return {
         'tresor-home' => { fixed => 1 },
         'tresor-scratch' => { optional => 1 },
+        'tresor-policy' => { optional => 1 },
         nodes => { optional => 1 },
         disable => { optional => 1 },
         content => { optional => 1 },
@@ -70,14 +77,33 @@ sub tresor {
         outfunc => sub { $said .= shift },
         errfunc => sub { warn shift() . "\n" },
     );
-    return decode_json($said);
+    # Proxmox runs in taint mode, and values from the answer become arguments of later commands.
+    my ($trusted) = $said =~ m/(.*)/s;
+    return decode_json($trusted);
 }
 
-# Names of backups are `vm-ID/TIME`. The time is that of the point, or that at which Proxmox began the backup, a moment earlier.
+# Without this check, the first backup would make a vault on the node's own disk.
+sub require_vault {
+    my ($scfg) = @_;
+
+    return if @{ tresor($scfg, 'vault', 'list')->{vaults} };
+    die "the Tresor home $scfg->{'tresor-home'} has no vault: run `tresor vault create` on this node\n";
+}
+
+# Names -------------------------------------------------------------------------------------------------------------------------
+#
+# A name never passes to another point. It has one of these forms:
+#
+#   vm-100/2026-03-01T02:30:00.123Z     The archive name: when Proxmox began the backup. Proxmox needs it before the point exists.
+#   vm-100/2026-03-01T02:30:04Z         The point's time, for points whose archive name the home does not know.
+#   vm-100/2026-03-01T02:30:04Z_POINT   The same with the point's id, if the machine has several points in that second.
+#
+# A point contains its archive name as the name of a marker disk. `point list` does not show disks, so the home also has a file with these names.
+
 sub parse_volname {
     my ($class, $volname) = @_;
 
-    if ($volname =~ m!^backup/(vm-(\d+)/(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ))$!) {
+    if ($volname =~ m!^backup/(vm-([1-9]\d*)/\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{3}Z|Z|Z_[0-9a-f]{32}))\z!) {
         return ('backup', $1, $2, undef, undef, undef, 'tresor-vm');
     }
     die "'$volname' is not the name of a backup in Tresor\n";
@@ -86,35 +112,106 @@ sub parse_volname {
 sub seconds {
     my ($time) = @_;
 
-    $time =~ m/^(\d+)-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)/ or die "'$time' is not a time\n";
+    $time =~ m/(\d{4})-(\d\d)-(\d\d)T(\d\d):(\d\d):(\d\d)/ or die "'$time' is not a time\n";
     return timegm($6, $5, $4, $3, $2 - 1, $1);
 }
 
-# The points of an item, the oldest first; of all items of machines where none is named.
+sub name_at {
+    my ($vmid, $seconds, $fraction) = @_;
+
+    return "vm-$vmid/" . strftime('%Y-%m-%dT%H:%M:%S', gmtime($seconds)) . ($fraction // '') . 'Z';
+}
+
+sub marker_disk {
+    my ($archive_name) = @_;
+
+    return 'name-' . ($archive_name =~ s!^.*/|\D!!gr);
+}
+
+sub names_file {
+    my ($scfg, $vmid) = @_;
+
+    return "$scfg->{'tresor-home'}/proxmox-names-$vmid.json";
+}
+
+# Archive names by point. A missing or damaged file loses nothing, because of the marker disks.
+sub archive_names {
+    my ($scfg, $vmid) = @_;
+
+    return eval { decode_json(file_get_contents(names_file($scfg, $vmid), 64 << 20)) } // {};
+}
+
+# Proxmox locks a machine during its backup, so the file has one writer.
+sub save_archive_name {
+    my ($scfg, $vmid, $point, $name) = @_;
+
+    my %names = map { $_->{point} => $_->{archive_name} } grep { $_->{archive_name} } points($scfg, $vmid);
+    file_set_contents(names_file($scfg, $vmid), encode_json({ %names, $point => $name }));
+    return;
+}
+
+# The points of one machine or of all, oldest first. Removed points are included, so that their names stay taken.
 sub points {
     my ($scfg, $vmid) = @_;
 
-    my $points = tresor($scfg, 'point', 'list')->{points};
-    my @found;
-    for my $point (@$points) {
-        next if $point->{item} !~ m/^vm-(\d+)$/ || (defined($vmid) && $1 != $vmid);
-        my $id = $1;
-        $point->{point} =~ m/^([0-9a-f]{32})$/ or die "tresor named a point '$point->{point}'\n";
-        push @found, { point => $1, vmid => int($id), time => seconds($point->{time}), held => defined($point->{held}) };
+    my (@points, %archive_names, %count);
+    for my $listed (reverse @{ tresor($scfg, 'point', 'list', '--all', '--limit', 0)->{points} }) {
+        my ($id) = $listed->{item} =~ m/^vm-([1-9]\d*)\z/ or next;
+        next if defined($vmid) && $id != $vmid;
+        my $time = seconds($listed->{time});
+        push @points, {
+            point => $listed->{point},
+            vmid => int($id),
+            time => $time,
+            held => defined($listed->{held}),
+            removed => defined($listed->{removed_at}),
+            time_name => name_at($id, $time),
+            archive_name => ($archive_names{$id} //= archive_names($scfg, $id))->{ $listed->{point} } // '',
+        };
+        $count{ $points[-1]->{time_name} }++;
     }
-    return sort { $a->{time} <=> $b->{time} } @found;
+    for my $point (@points) {
+        $point->{id_name} = "$point->{time_name}_$point->{point}";
+        $point->{name} = $point->{archive_name} || $point->{ $count{ $point->{time_name} } > 1 ? 'id_name' : 'time_name' };
+    }
+    return sort { $a->{time} <=> $b->{time} } @points;
 }
 
-# The point of a backup: the first one of its machine that is not older than its name.
+# Finds an archive name that the home does not know by its marker disk.
+sub marked_points {
+    my ($scfg, $name, @points) = @_;
+
+    # Only the machine's next point can have it. Points from the name's own second may still belong to earlier backups.
+    my $begun = seconds($name);
+    my ($next) = grep { $_ > $begun } map { $_->{time} } @points;
+    return grep {
+        my %disks = disks($scfg, $_->{point});
+        $disks{ marker_disk($name) };
+    } grep { !$_->{archive_name} && !$_->{removed} && $_->{time} >= $begun && $_->{time} <= ($next // $begun) } @points;
+}
+
+# The one point that a name means.
 sub point {
     my ($class, $scfg, $volname) = @_;
 
     my (undef, $name, $vmid) = $class->parse_volname($volname);
-    my ($begun) = map { seconds($_) } $name =~ m!/(.*)$!;
-    my ($point) = grep { $_->{time} >= $begun } points($scfg, $vmid);
-    die "Tresor does not have backup '$name' any more\n" if !$point;
-    return $point;
+    my @points = points($scfg, $vmid);
+    my @found = grep { $_->{archive_name} eq $name || $_->{time_name} eq $name || $_->{id_name} eq $name } @points;
+    @found = marked_points($scfg, $name, @points) if !@found && $name =~ m/\./;
+    die "several backups have the name '$name': take a name from the storage's list\n" if @found > 1;
+    die "Tresor has no backup '$name'\n" if !@found || $found[0]->{removed};
+    return $found[0];
 }
+
+# The names and sizes of a point's disks. The dry run writes nothing.
+sub disks {
+    my ($scfg, $point) = @_;
+
+    my $plan = tresor($scfg, 'restore', $point, '--dry-run', '--to', "$scfg->{'tresor-home'}/");
+    return map { $_->{name} => $_->{size} } @{ $plan->{disks} };
+}
+
+# The storage -------------------------------------------------------------------------------------------------------------------
 
 sub new_backup_provider {
     my ($class, $scfg, $storeid, $log_function) = @_;
@@ -137,10 +234,9 @@ sub list_volumes {
 
     return [] if !grep { $_ eq 'backup' } @$content_types;
     my @volumes;
-    for my $point (points($scfg, $vmid)) {
-        my $name = PVE::BackupProvider::Plugin::Tresor::archive_name($point->{vmid}, $point->{time});
+    for my $point (grep { !$_->{removed} } points($scfg, $vmid)) {
         push @volumes, {
-            volid => "$storeid:backup/$name",
+            volid => "$storeid:backup/$point->{name}",
             format => 'tresor-vm',
             content => 'backup',
             subtype => 'qemu',
@@ -158,7 +254,7 @@ sub list_volumes {
 sub status {
     my ($class, $storeid, $scfg, $cache) = @_;
 
-    my $active = eval { tresor($scfg, 'vault', 'list'); 1 };
+    my $active = eval { require_vault($scfg); 1 };
     warn $@ if !$active;
     # The store has no size that Tresor knows.
     return (0, 0, 0, $active ? 1 : 0);
@@ -176,8 +272,13 @@ sub free_image {
     return;
 }
 
+# Proxmox calls this after each backup that has a keep rule, and counts an error as a failed backup.
 sub prune_backups {
-    die "policies decide how long Tresor keeps backups: see `tresor policy create`\n";
+    my ($class, $scfg, $storeid, $keep, $vmid, $type, $dryrun, $log_function) = @_;
+
+    $log_function //= sub { print "$_[1]\n" };
+    $log_function->('info', "Tresor ignores the retention settings of Proxmox: the storage's option tresor-policy decides");
+    return [];
 }
 
 sub volume_size_info {
@@ -196,10 +297,12 @@ sub get_volume_attribute {
 sub update_volume_attribute {
     my ($class, $scfg, $storeid, $volname, $attribute, $value) = @_;
 
+    # Most jobs have a template for notes, and an error here would be a warning in each of their backups.
+    return if $attribute eq 'notes';
     die "Tresor does not keep the attribute '$attribute'\n" if $attribute ne 'protected';
-    my $point = $class->point($scfg, $volname)->{point};
-    my @words = $value ? ('hold', $point, '--reason', 'protected in Proxmox VE') : ('release', $point);
-    tresor($scfg, 'point', @words);
+    my $point = $class->point($scfg, $volname);
+    tresor($scfg, 'point', 'hold', $point->{point}, '--reason', 'protected in Proxmox VE') if $value && !$point->{held};
+    tresor($scfg, 'point', 'release', $point->{point}) if !$value && $point->{held};
     return;
 }
 
