@@ -26,11 +26,12 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_worker::backup::{self, BackupDisk, BackupOutcome, BackupRequest, Changes, Effort, Engine, Steering};
 use tresor_worker::extent::{align, length};
-use tresor_worker::live::name::SINCE;
-use tresor_worker::live::source::LiveSource;
+use tresor_worker::live::source::{self, LiveSource};
 use tresor_worker::nbd::{NbdClient, NbdOptions};
 
 const SIZE: u64 = 100 << 30;
+/// The copy of a bitmap that a job exports.
+const SINCE: &str = "since";
 /// What changes between two backups at most, in pieces that lie apart.
 const CHANGED: u64 = SIZE / 100;
 const PIECE: u64 = 4 << 20;
@@ -175,14 +176,17 @@ impl Machine {
     async fn back_up(&mut self, engine: &Engine, mark: &str, parent: Option<(&str, &Manifest)>) -> BackupOutcome {
         self.begin(mark, parent.map(|(since, _)| since));
         let begun = Instant::now();
-        let source = LiveSource::open(&self.path("nbd"), "vda", "vda", parent.is_some()).await;
+        let source = LiveSource::open(&self.path("nbd"), "vda", "vda").await;
         let source = Arc::new(source.expect("the job has an export"));
         let changes = match parent {
             None => Changes::Unknown,
             Some((_, parent)) => {
                 let nodes: Arc<dyn NodeSource> = Arc::clone(&engine.reader) as _;
                 let tree = Tree::new(parent.disks[0].root, engine.vault.ids.clone(), nodes);
-                source.changes(&tree).await.expect("the job has a record of changes")
+                let recorded = source::read_bitmap(&self.path("nbd"), "vda", SINCE).await;
+                let recorded = recorded.expect("the job has a record of changes");
+                let changed = source::changes(&recorded, source.as_ref(), &tree).await;
+                Changes::Only(changed.ok().flatten().expect("disk and parent can be read").extents)
             }
         };
         let named = match &changes {
@@ -197,6 +201,7 @@ impl Machine {
             item_name: String::from("web"),
             disks: vec![BackupDisk {
                 follows: None,
+                sector_size: None,
                 name: String::from("vda"),
                 source: Arc::clone(&source) as _,
                 changes,

@@ -98,6 +98,7 @@ pub async fn back_up_with(engine: &Engine, path: &Path, effort: Effort, steering
         item_name: String::from("web"),
         disks: vec![BackupDisk {
             follows: None,
+            sector_size: None,
             name: String::from("vda"),
             source,
             changes: Changes::Unknown,

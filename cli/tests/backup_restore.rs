@@ -373,3 +373,51 @@ fn a_backup_leaves_its_numbers_for_prometheus() {
         "the last success is still that of the first"
     );
 }
+
+#[test]
+fn a_new_item_reads_a_vdi_by_its_name() {
+    let site = Site::new();
+    let bytes = noise(3, 1 << 20);
+    site.json(&["backup", &site.file("web.img", &bytes)]);
+    let image = site.text("box.vdi");
+    site.json(&["restore", "web", "--to", &image, "--format", "vdi"]);
+    for _ in 0..2 {
+        site.json(&["backup", &image]);
+        site.json(&["restore", "box", "--to", &site.text("back.raw"), "--overwrite"]);
+        assert!(std::fs::read(site.path("back.raw")).unwrap() == bytes);
+    }
+}
+
+#[test]
+fn a_disk_keeps_its_sectors_of_4_kib_in_a_vhdx_and_other_formats_get_a_warning() {
+    const LOGICAL_SECTOR_SIZE: [u8; 4] = 0x8141_bf1d_u32.to_le_bytes();
+    let site = Site::new();
+    // Where an image has the size of its sectors.
+    let place = |image: &[u8]| {
+        let table = (0..image.len())
+            .step_by(1 << 20)
+            .find(|at| image[*at..].starts_with(b"metadata"))
+            .unwrap();
+        let entry = (table + 32..)
+            .step_by(32)
+            .find(|at| image[*at..].starts_with(&LOGICAL_SECTOR_SIZE))
+            .unwrap();
+        table + u32::from_le_bytes(image[entry + 16..entry + 20].try_into().unwrap()) as usize
+    };
+    let bytes = noise(4, 1 << 20);
+    site.json(&["backup", &site.file("web.img", &bytes)]);
+    site.json(&["restore", "web", "--to", &site.text("old.vhdx")]);
+    let mut image = std::fs::read(site.path("old.vhdx")).unwrap();
+    let at = place(&image);
+    image[at..at + 4].copy_from_slice(&4096_u32.to_le_bytes());
+    site.json(&["backup", &site.file("wide.vhdx", &image)]);
+
+    let kept = site.run(&["restore", "wide", "--to", &site.text("new.vhdx")]);
+    assert!(kept.code == 0 && !kept.stderr.contains("sectors"), "{kept}");
+    let image = std::fs::read(site.path("new.vhdx")).unwrap();
+    assert_eq!(image[place(&image)..][..4], 4096_u32.to_le_bytes());
+    site.json(&["backup", &site.text("new.vhdx")]);
+    let lost = site.run(&["restore", "new", "--to", &site.text("back.raw")]);
+    assert!(lost.stderr.contains("sectors of 4096 bytes"), "{lost}");
+    assert!(std::fs::read(site.path("back.raw")).unwrap() == bytes);
+}

@@ -62,6 +62,7 @@ put 644 "$deploy/systemd/tresor.tmpfiles" usr/lib/tmpfiles.d/tresor.conf
 for example in "$deploy"/systemd/examples/*; do
     put 644 "$example" "usr/share/doc/tresor/examples/$(basename "$example")"
 done
+put 644 "$deploy/libvirt/tresor" usr/share/doc/tresor/examples/libvirt-hook
 put 644 "$here/copyright" usr/share/doc/tresor/copyright
 put 644 "$here/README.Debian" usr/share/doc/tresor/README.Debian
 packed usr/share/doc/tresor/changelog.gz <CHANGELOG.md

@@ -21,6 +21,15 @@ mount --bind "$program" "$at/run/tresor"
 mount --bind "$at/etc" /etc
 for folder in lib log cache; do mount --bind "$at/$folder" "/var/$folder"; done
 mount --rbind "$at/run" /run
+# A libvirt hook finds the program by its name.
+mkdir /run/bin
+ln -s /run/tresor /run/bin/tresor
+PATH=/run/bin:$PATH
+# Where only root may use KVM, libvirt probes QEMU again before each start. The tests' machines do not use it.
+if [ -e /dev/kvm ]; then
+    install -m 600 /dev/null /run/no-kvm
+    mount --bind /run/no-kvm /dev/kvm
+fi
 
 for group in libvirt libvirt-qemu; do getent group "$group" >/dev/null || groupadd --system "$group"; done
 getent passwd libvirt-qemu >/dev/null ||

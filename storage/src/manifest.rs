@@ -31,6 +31,8 @@ pub struct ManifestDisk {
     pub source_kind: String,
     /// "raw", "qcow2", …
     pub source_format: String,
+    /// Bytes of a logical sector as the guest sees it, if the image or the machine said so. Partition tables count in sectors.
+    pub sector_size: Option<u32>,
 }
 
 /// A part of a small file that is kept with a point, such as the definition of its machine. Parts of one file have one name, and come in order.
@@ -102,6 +104,7 @@ impl Manifest {
             root: Some(disk.root.to_stored()),
             source_kind: disk.source_kind.clone(),
             source_format: disk.source_format.clone(),
+            sector_size: disk.sector_size.unwrap_or(0),
             ..Default::default()
         });
         let attachments = self.attachments.iter().map(|part| stored::Attachment {
@@ -179,6 +182,7 @@ impl Manifest {
                     name: disk.name,
                     source_kind: disk.source_kind,
                     source_format: disk.source_format,
+                    sector_size: Some(disk.sector_size).filter(|size| *size > 0),
                 })
             })
             .collect::<Result<_, FormatError>>()?;

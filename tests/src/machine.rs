@@ -23,10 +23,10 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::AbortHandle;
 use tresor_testkit::wait::Wait;
 use tresor_vocabulary::ids::MachineId;
-use tresor_worker::live::LiveConfig;
 use tresor_worker::live::domain::{Domain, DomainDisk};
 use tresor_worker::live::hypervisor::HypervisorError;
 use tresor_worker::live::xml::Element;
+use tresor_worker::live::{Bitmaps, LiveConfig};
 
 pub use by_hand::ByHand;
 pub use daemon::Daemon;
@@ -43,6 +43,8 @@ pub enum Agent {
     Silent,
     /// It freezes, and thaws by itself at once, as Windows does after ten seconds.
     Thaws,
+    /// It runs on Windows, and needs more than a minute to freeze.
+    SlowWindows,
 }
 
 /// What goes wrong with the next backup.
@@ -50,10 +52,20 @@ pub enum Agent {
 pub enum Trouble {
     /// The job does not begin.
     Refused,
-    /// It begins, with its mark, and fails then.
+    /// It begins, and fails then.
     AfterBeginning,
-    /// A checkpoint cannot be removed.
-    KeepsCheckpoint,
+    /// No bitmap can be removed. It lasts until [`Host::calm`].
+    KeepsBitmaps,
+    /// The disks have an I/O thread, in a QEMU of this major version.
+    IoThread {
+        /// The version.
+        qemu: u32,
+    },
+    /// The guest writes between any two steps of a backup, each time to another segment.
+    WritesBetween {
+        /// The number of the next write.
+        next: usize,
+    },
     /// Nothing can be written to the scratch files. So the machine pauses as soon as the guest overwrites something.
     ScratchFull,
     /// What QEMU has in memory of its images stays there.
@@ -97,11 +109,13 @@ pub struct Host {
     /// The next start fails.
     refuses_start: AtomicBool,
     guards: Mutex<Vec<AbortHandle>>,
+    bitmaps: Bitmaps,
+    saved: Mutex<Vec<MachineId>>,
 }
 
 impl Host {
     /// Machines by name, each with disks of these sizes. All of them run.
-    pub async fn new(machines: &[(&str, &[usize])]) -> Arc<Self> {
+    pub async fn new(bitmaps: Bitmaps, machines: &[(&str, &[usize])]) -> Arc<Self> {
         let folder = tempfile::tempdir().unwrap();
         let mut there = Machines::new();
         for (name, sizes) in machines {
@@ -129,7 +143,6 @@ impl Host {
                 agent: Agent::Obeys,
                 frozen: 0,
                 paused: None,
-                checkpoints: BTreeMap::new(),
                 job: None,
                 other_job: None,
                 other_job_seen: 0,
@@ -145,6 +158,8 @@ impl Host {
             made: Mutex::default(),
             refuses_start: AtomicBool::new(false),
             guards: Mutex::default(),
+            bitmaps,
+            saved: Mutex::default(),
         })
     }
 
@@ -167,6 +182,8 @@ impl Host {
             scratch: None,
             scratch_free: 0,
             job_max: Duration::from_secs(3600),
+            freeze_max: None,
+            bitmaps: self.bitmaps,
         }
     }
 
@@ -196,7 +213,6 @@ impl Host {
             agent: Agent::Obeys,
             frozen: 0,
             paused: None,
-            checkpoints: BTreeMap::new(),
             job: None,
             other_job: None,
             other_job_seen: 0,
@@ -339,12 +355,11 @@ impl Host {
         self.folder.path().join("hooks")
     }
 
-    /// Moves a machine to another host while it runs. Its images are on a storage that both have, so their bitmaps go with it, and libvirt there knows no checkpoint.
+    /// Moves a machine to another host while it runs. Its images are on a storage that both have, so bitmaps in them go with it.
     pub async fn move_to(&self, name: &str, other: &Self) {
         let mut machine = self.by_name(name).await;
         assert!(machine.job.is_none(), "libvirt moves no machine that has a job");
         machine.power_off().await;
-        machine.checkpoints.clear();
         machine.run = take_in(other.folder.path(), name, machine.id);
         machine.start().await;
         let moved = self.there().remove(name).unwrap();
@@ -404,9 +419,29 @@ impl Host {
         std::fs::write(&self.by_name(name).await.disks[disk].image, copy).unwrap();
     }
 
-    /// libvirt forgets all checkpoints of a machine, as after it was defined anew. Their bitmaps stay.
-    pub async fn forget_checkpoints(&self, name: &str) {
-        self.by_name(name).await.checkpoints.clear();
+    /// libvirt has saved memory of a machine.
+    pub async fn save(&self, name: &str) {
+        self.power_off(name).await;
+        self.saved.lock().await.push(self.id(name));
+    }
+
+    /// With [`Trouble::WritesBetween`], the guest writes to a new place of its first disk, unless it is held.
+    async fn write_between(&self, machine: MachineId) {
+        let Ok(mut machine) = self.by_id(machine).await else {
+            return;
+        };
+        if let Some(Trouble::WritesBetween { next }) = machine
+            .trouble
+            .filter(|_| machine.frozen == 0 && machine.daemon.is_some())
+        {
+            machine.trouble = Some(Trouble::WritesBetween { next: next + 1 });
+            let offset = (next << 22) % machine.disks[0].bytes.len();
+            assert!(
+                machine
+                    .write(0, offset, &Bytes::from(next.to_le_bytes().to_vec()))
+                    .await
+            );
+        }
     }
 
     /// Removes all bitmaps of a machine's disk, as somebody by hand.

@@ -444,6 +444,7 @@ fn manifest_sample(random: &mut Random) -> Vec<u8> {
         root: Root::new(&IDS, Profile::default(), 5 << 20, Some(child)),
         source_kind: String::from("file"),
         source_format: String::from("raw"),
+        sector_size: None,
     };
     let manifest = Manifest {
         vault: VAULT,
@@ -608,7 +609,7 @@ fn object_names(bytes: &[u8]) {
     if let Some((cluster, index)) = names::parse_catalogue(&name) {
         assert_eq!(names::catalogue(cluster, index), name);
     }
-    if let Some((checkpoint, piece)) = names::parse_checkpoint(&name) {
+    if let Some((checkpoint, piece)) = names::parse_bitmap(&name) {
         assert_eq!(names::checkpoint(checkpoint, piece), name);
     }
     if let Some((cluster, index, number)) = names::parse_catalogue_part(&name) {

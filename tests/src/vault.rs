@@ -168,6 +168,7 @@ impl Stage {
     ) -> Result<BackupOutcome, WorkerError> {
         let disks = disks.into_iter().map(|(name, disk, changes)| BackupDisk {
             follows: None,
+            sector_size: None,
             name: name.to_owned(),
             source: disk.source(),
             changes,

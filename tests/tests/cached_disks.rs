@@ -76,6 +76,7 @@ async fn unchanged_segments_stay_in_the_cache_and_each_changed_bit_is_found() {
         };
         let disks = vec![BackupDisk {
             follows: None,
+            sector_size: None,
             name: String::from("vda"),
             source: Arc::new(source),
             changes: Changes::Unknown,

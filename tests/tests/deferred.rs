@@ -120,6 +120,7 @@ async fn back_up(stage: &Stage, source: Arc<dyn DiskSource>) -> Result<BackupOut
     };
     let disk = BackupDisk {
         follows: None,
+        sector_size: None,
         name: String::from("vda"),
         source,
         changes: Changes::Unknown,

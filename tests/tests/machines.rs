@@ -2,9 +2,10 @@
 //! block layer. Whatever happens to guests, bitmaps and jobs, each point has the disks of one moment.
 //!
 //! `records` is about what QEMU records of changes, `together` about several machines, and `rounds` lets everything happen in any order. `at_once` has machines that
-//! start before their disks are restored. `hooks` has programs that speak to applications, and `moves` has migrations.
+//! start before their disks are restored. `harm` has what must never happen to a guest. `hooks` has programs that speak to applications, and `moves` has migrations.
 
 mod at_once;
+mod harm;
 mod hooks;
 mod moves;
 mod records;
@@ -28,6 +29,7 @@ use tresor_tests::machine::{Agent, Host, Trouble};
 use tresor_tests::random::Random;
 use tresor_tests::servers::Servers;
 use tresor_worker::agent::Membership;
+use tresor_worker::live::Bitmaps;
 use tresor_worker::live::domain::Domain;
 use tresor_worker::live::hypervisor::{Hypervisor as _, State};
 
@@ -49,15 +51,19 @@ struct Story {
 
 impl Story {
     async fn new(machines: &[(&str, &[usize])]) -> Self {
-        let story = Self::unprotected(machines).await;
+        Self::with(Bitmaps::Memory, machines).await
+    }
+
+    async fn with(bitmaps: Bitmaps, machines: &[(&str, &[usize])]) -> Self {
+        let story = Self::unprotected(bitmaps, machines).await;
         for (name, _) in machines {
             story.protect(name).await;
         }
         story
     }
 
-    async fn unprotected(machines: &[(&str, &[usize])]) -> Self {
-        let host = Host::new(machines).await;
+    async fn unprotected(bitmaps: Bitmaps, machines: &[(&str, &[usize])]) -> Self {
+        let host = Host::new(bitmaps, machines).await;
         let cluster = Cluster::found().await;
         let membership = cluster.join("w1").await;
         let servers = Servers::start();
@@ -416,13 +422,14 @@ async fn long_a_guest_that_pauses_because_scratch_space_is_full_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_a_checkpoint_that_cannot_be_removed_fails_no_backup() {
+async fn long_a_bitmap_that_cannot_be_removed_fails_no_backup() {
     let story = Story::new(&[("web", &[SIZE])]).await;
     story.back_up("web").await;
-    story.host.trouble("web", Trouble::KeepsCheckpoint).await;
+    story.host.trouble("web", Trouble::KeepsBitmaps).await;
     let made = story.back_up("web").await;
     assert_eq!(read(&made), ["changes"]);
     // The next one removes it.
+    story.host.calm("web").await;
     let made = story.back_up("web").await;
     assert_eq!(read(&made), ["changes"]);
     story.until_one_mark("web").await;
@@ -436,6 +443,7 @@ async fn a_point_claims_no_more_than_the_guest_agent_did() {
         (Agent::Silent, "crash", "not connected"),
         (Agent::Thaws, "crash", "only 0 still were"),
         (Agent::Obeys, "filesystem", "no hook"),
+        (Agent::SlowWindows, "filesystem", "no hook"),
     ] {
         story.host.set_agent("web", agent).await;
         let made = story.back_up("web").await;
@@ -467,7 +475,7 @@ async fn long_a_machine_that_somebody_paused_is_backed_up_and_stays_paused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_a_rule_protects_a_new_machine_until_a_person_unprotects_it() {
-    let story = Story::unprotected(&[("web-1", &[SIZE]), ("db", &[SIZE])]).await;
+    let story = Story::unprotected(Bitmaps::Memory, &[("web-1", &[SIZE]), ("db", &[SIZE])]).await;
     let spec = v1::PolicySpec {
         name: String::from("nightly"),
         schedule: String::from("daily 02:00"),

@@ -116,6 +116,7 @@ async fn a_disk_that_hangs_keeps_no_other_disk_of_the_item_waiting() {
         .enumerate()
         .map(|(number, (disk, gate, opens, reading))| BackupDisk {
             follows: None,
+            sector_size: None,
             name: format!("vd{number}"),
             source: Arc::new(Gated {
                 disk: disk.source(),
@@ -145,6 +146,7 @@ async fn long_clones_read_side_by_side_are_stored_once() {
     let segments = Arc::new(AtOnce::default());
     let disks = names.iter().map(|name| BackupDisk {
         follows: None,
+        sector_size: None,
         name: name.clone(),
         source: Arc::new(Gated {
             disk: disk.source(),

@@ -15,8 +15,7 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::recipe::{NodeSource, Tree};
 use tresor_worker::backup::{BackupDisk, BackupOutcome, Changes};
 use tresor_worker::extent::{self, Extent};
-use tresor_worker::live::name::SINCE;
-use tresor_worker::live::source::LiveSource;
+use tresor_worker::live::source::{self, LiveSource, read_bitmap};
 use tresor_worker::nbd::{NbdClient, NbdOptions};
 use tresor_worker::source::DiskSource;
 
@@ -24,6 +23,8 @@ use crate::disks::{eventually, noise, run, text};
 use crate::pipeline::Bench;
 
 const SIZE: u64 = 12 * SEGMENT;
+/// The copy of a bitmap that a job exports.
+const SINCE: &str = "since";
 
 /// QMP, as the daemon speaks it.
 struct Monitor(BufReader<UnixStream>);
@@ -177,10 +178,16 @@ impl Machine {
         self.monitor.ask("block-export-add", &export);
     }
 
-    async fn source(&self, tells_changes: bool) -> LiveSource {
-        LiveSource::open(&self.socket(), "vda", "/vm/web.qcow2", tells_changes)
-            .await
-            .unwrap()
+    /// The disk of the job, and what its bitmap names.
+    async fn source(&self, tells_changes: bool) -> (LiveSource, Vec<Extent>) {
+        let recorded = match tells_changes {
+            true => read_bitmap(&self.socket(), "vda", SINCE).await.unwrap(),
+            false => Vec::new(),
+        };
+        (
+            LiveSource::open(&self.socket(), "vda", "/vm/web.qcow2").await.unwrap(),
+            recorded,
+        )
     }
 
     /// Ends the job. An export that somebody is connected to cannot be removed so.
@@ -228,18 +235,24 @@ impl Machine {
 }
 
 /// Backs up what the export shows, by its changes where there is a parent.
-async fn back_up(bench: &Bench, source: LiveSource, parent: Option<&Manifest>) -> (BackupOutcome, Changes) {
+async fn back_up(
+    bench: &Bench,
+    (source, recorded): (LiveSource, Vec<Extent>),
+    parent: Option<&Manifest>,
+) -> (BackupOutcome, Changes) {
     let changes = match parent {
         Some(parent) => {
             let nodes: Arc<dyn NodeSource> = Arc::clone(&bench.engine.reader) as _;
             let tree = Tree::new(parent.disks[0].root, bench.engine.vault.ids.clone(), nodes);
-            Box::pin(source.changes(&tree)).await.unwrap()
+            let changed = Box::pin(source::changes(&recorded, &source, &tree)).await;
+            Changes::Only(changed.unwrap().unwrap().extents)
         }
         None => Changes::Unknown,
     };
     let source = Arc::new(source);
     let disk = BackupDisk {
         follows: None,
+        sector_size: None,
         name: String::from("vda"),
         source: Arc::clone(&source) as Arc<dyn DiskSource>,
         changes: changes.clone(),
@@ -348,16 +361,8 @@ async fn a_disk_of_another_size_is_read_from_the_smaller_end_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_whose_export_has_no_bitmap_is_not_taken_for_unchanged() {
-    let bench = Bench::new();
     let mut machine = Machine::new().await;
-    machine.write(0, noise(1, 4096)).await;
     machine.begin("first", None);
-    let source = machine.source(false).await;
-    let (first, _) = back_up(&bench, source, None).await;
-    let nodes: Arc<dyn NodeSource> = Arc::clone(&bench.engine.reader) as _;
-    let tree = Tree::new(first.manifest.disks[0].root, bench.engine.vault.ids.clone(), nodes);
-    let source = machine.source(true).await;
-    assert!(source.changes(&tree).await.is_err());
-    source.hang_up().await;
+    assert!(read_bitmap(&machine.socket(), "vda", SINCE).await.is_err());
     machine.end();
 }

@@ -103,6 +103,7 @@ impl Bench {
             let source = source::open(&SourceSpec::new(*path)).await.unwrap();
             list.push(BackupDisk {
                 follows: None,
+                sector_size: None,
                 name: (*name).to_owned(),
                 source,
                 changes: changes.clone(),
@@ -124,6 +125,7 @@ impl Bench {
         };
         let disk = BackupDisk {
             follows: None,
+            sector_size: None,
             name: String::from("vda"),
             source: source::open(&spec).await.unwrap(),
             changes: Changes::Unknown,

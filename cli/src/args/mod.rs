@@ -72,7 +72,7 @@ pub(crate) use vault::{
     KeyAddArgs, KeyRemoveArgs, KeyRotateArgs, KeyVerb, VaultCreateArgs, VaultKitArgs, VaultRemoveArgs, VaultSweepArgs,
     VaultVerb, VaultVerifyArgs,
 };
-pub(crate) use worker::{WorkerDrainArgs, WorkerRemoveArgs, WorkerVerb};
+pub(crate) use worker::{WorkerCleanArgs, WorkerDrainArgs, WorkerRemoveArgs, WorkerVerb};
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())

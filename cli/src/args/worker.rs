@@ -1,5 +1,7 @@
 //! `tresor worker …`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 
 /// What can be done with workers.
@@ -29,6 +31,11 @@ pub(crate) enum WorkerVerb {
         #[arg(value_name = "NAME")]
         name: Option<String>,
     },
+    Clean(WorkerCleanArgs),
+    /// Removes the bitmaps that would hinder a revert or a resize. Tresor's libvirt hook runs it
+    ///
+    /// Its standard input is the definition of a machine that is about to start, or that has stopped.
+    Hook,
     /// Looks after one running machine during its backup. Workers start it themselves, or systemd does
     ///
     /// Its standard input is the socket of the worker. It holds the guest while the backup begins, lets it go, and ends
@@ -39,6 +46,25 @@ pub(crate) enum WorkerVerb {
     /// Its standard input is the socket of the worker. It goes on when the worker stops, because a machine may run on what
     /// it serves. It ends with its job.
     Serve,
+}
+
+/// Removes all bitmaps and checkpoints of Tresor from a machine or from images of this host
+///
+/// Run it on the host, as root. It needs no cluster and no vault. The next backup of such a disk reads all of it.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct WorkerCleanArgs {
+    /// A qcow2 image that no machine uses now; its backing images are cleaned, too
+    #[arg(value_name = "IMAGE")]
+    pub(crate) images: Vec<PathBuf>,
+
+    /// A machine of libvirt, running or off: its name or its UUID
+    #[arg(long, value_name = "MACHINE")]
+    pub(crate) machine: Option<String>,
+
+    /// A QEMU without libvirt, by its QMP socket
+    #[arg(long, value_name = "SOCKET")]
+    pub(crate) qmp: Option<PathBuf>,
 }
 
 /// Gives a worker no new work: it finishes its jobs, and its slots of the chunk index move to others, 256 a minute

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use tresor_worker::apart::Apart;
 use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::live::virsh::Virsh;
-use tresor_worker::live::{FOLDERS, LiveConfig, hooks};
+use tresor_worker::live::{Bitmaps, FOLDERS, LiveConfig, hooks};
 
 use super::{Picker, Setting, Shown};
 
@@ -16,6 +16,11 @@ use super::{Picker, Setting, Shown};
 const GUARD_SOCKET: &str = "/run/tresor-guard/socket";
 /// The same for processes that serve recovery points.
 const SERVE_SOCKET: &str = "/run/tresor-serve/socket";
+/// The libvirt of this host, and the sockets of its two kinds of daemon.
+const SYSTEM: &str = "qemu:///system";
+const SYSTEM_SOCKETS: [&str; 2] = ["/run/libvirt/libvirt-sock", "/run/libvirt/virtqemud-sock"];
+/// The longest that a freeze may take at all.
+const FREEZE_MAX_MAX: Duration = Duration::from_secs(600);
 const SCRATCH_FREE: u64 = 10;
 const JOB_MAX: Duration = Duration::from_secs(12 * 3600);
 /// The longest that a job may run at all: whoever waits for a migration waits for it.
@@ -25,7 +30,7 @@ const JOB_MAX_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct MachinesTable {
-    /// libvirt's connection; default: this host's machines are not seen.
+    /// libvirt's connection; default: a home uses that of its host, and a worker of a cluster none.
     uri: Option<String>,
     /// Where scratch files go; default: the folder that libvirt makes for each machine.
     scratch: Option<PathBuf>,
@@ -33,6 +38,10 @@ pub(crate) struct MachinesTable {
     scratch_free: Option<String>,
     /// The longest job.
     job_max: Option<String>,
+    /// The longest freeze.
+    freeze_max: Option<String>,
+    /// Where bitmaps are kept.
+    bitmaps: Option<String>,
     /// The folder of the hooks.
     hooks: Option<PathBuf>,
 }
@@ -43,6 +52,8 @@ pub(crate) struct Machines {
     scratch: Setting<Option<PathBuf>>,
     scratch_free: Setting<u64>,
     job_max: Setting<Duration>,
+    freeze_max: Setting<Option<Duration>>,
+    bitmaps: Setting<Bitmaps>,
     hooks: Setting<PathBuf>,
 }
 
@@ -65,13 +76,43 @@ fn parse_job_max(text: &str) -> Result<Duration, String> {
     }
 }
 
+fn parse_freeze_max(text: &str) -> Result<Option<Duration>, String> {
+    let longest = parse_job_max(text).ok().filter(|longest| *longest <= FREEZE_MAX_MAX);
+    longest
+        .map(Some)
+        .ok_or_else(|| format!("{text:?}: use a duration up to 10m, for instance \"30s\""))
+}
+
+fn parse_bitmaps(text: &str) -> Result<Bitmaps, String> {
+    let known = Bitmaps::WORDS.iter().find(|(_, word)| *word == text);
+    known
+        .map(|(bitmaps, _)| *bitmaps)
+        .ok_or_else(|| format!("{text:?}: use auto, memory, images or off"))
+}
+
+/// Whether libvirt lets this user in without asking for a password.
+fn may_use_libvirt() -> bool {
+    let groups = std::fs::read_to_string("/etc/group").unwrap_or_default();
+    let libvirt = groups
+        .lines()
+        .find_map(|line| line.strip_prefix("libvirt:")?.split(':').nth(1)?.parse().ok());
+    let own = rustix::process::getgroups().unwrap_or_default();
+    rustix::process::geteuid().is_root() || own.iter().any(|group| Some(group.as_raw()) == libvirt)
+}
+
 impl MachinesTable {
     pub(super) fn problems(&self) -> impl Iterator<Item = (&'static str, String)> {
         let free = self.scratch_free.as_deref().map(parse_percent);
         let longest = self.job_max.as_deref().map(parse_job_max);
         let free = free.and_then(Result::err).map(|why| ("machines.scratch_free", why));
         let longest = longest.and_then(Result::err).map(|why| ("machines.job_max", why));
-        free.into_iter().chain(longest)
+        let freeze = self.freeze_max.as_deref().and_then(|text| parse_freeze_max(text).err());
+        let bitmaps = self.bitmaps.as_deref().and_then(|text| parse_bitmaps(text).err());
+        let (freeze, bitmaps) = (
+            freeze.map(|why| ("machines.freeze_max", why)),
+            bitmaps.map(|why| ("machines.bitmaps", why)),
+        );
+        [free, longest, freeze, bitmaps].into_iter().flatten()
     }
 }
 
@@ -81,6 +122,8 @@ impl Machines {
         // What is wrong with the file's is among its problems already.
         let free = file.scratch_free.as_deref().and_then(|text| parse_percent(text).ok());
         let longest = file.job_max.as_deref().and_then(|text| parse_job_max(text).ok());
+        let freeze = file.freeze_max.as_deref().and_then(|text| parse_freeze_max(text).ok());
+        let bitmaps = file.bitmaps.as_deref().and_then(|text| parse_bitmaps(text).ok());
         let folder = file.hooks.map(|path| home.join(path));
         let folder = picker.pick_path(None, "TRESOR_MACHINES_HOOKS", folder);
         Self {
@@ -94,11 +137,15 @@ impl Machines {
                 SCRATCH_FREE
             }),
             job_max: picker.pick(None, "TRESOR_MACHINES_JOB_MAX", parse_job_max, longest, || JOB_MAX),
+            freeze_max: picker.pick(None, "TRESOR_MACHINES_FREEZE_MAX", parse_freeze_max, freeze, || None),
+            bitmaps: picker.pick(None, "TRESOR_MACHINES_BITMAPS", parse_bitmaps, bitmaps, || {
+                Bitmaps::Auto
+            }),
             hooks: Setting::new(folder.value.unwrap_or_else(|| hooks::FOLDER.into()), folder.origin),
         }
     }
 
-    pub(super) fn shown(&self) -> [Shown; 5] {
+    pub(super) fn shown(&self) -> [Shown; 7] {
         let path = |path: &PathBuf| path.display().to_string();
         [
             self.uri.shown("machines.uri", Clone::clone),
@@ -108,8 +155,35 @@ impl Machines {
                 .shown("machines.scratch_free", |percent| Some(format!("{percent}%"))),
             self.job_max
                 .shown("machines.job_max", |longest| Some(format!("{} s", longest.as_secs()))),
+            self.freeze_max.shown("machines.freeze_max", |longest| {
+                longest.map(|longest| format!("{} s", longest.as_secs()))
+            }),
+            self.bitmaps.shown("machines.bitmaps", |bitmaps| {
+                let known = Bitmaps::WORDS.iter().find(|(known, _)| known == bitmaps);
+                known.map(|(_, word)| (*word).to_owned())
+            }),
             self.hooks.shown("machines.hooks", |hooks| Some(path(hooks))),
         ]
+    }
+
+    /// The same for a home, which finds the libvirt of its host by itself. Every command of a home asks libvirt, so it must not ask for a password.
+    pub(crate) fn of_home(&self) -> Self {
+        match SYSTEM_SOCKETS.iter().any(|socket| Path::new(socket).exists()) && may_use_libvirt() {
+            true => self.or_system(),
+            false => self.clone(),
+        }
+    }
+
+    /// The same with the libvirt of this host, unless the settings name a connection.
+    pub(crate) fn or_system(&self) -> Self {
+        let mut machines = self.clone();
+        machines.uri.value.get_or_insert_with(|| SYSTEM.to_owned());
+        machines
+    }
+
+    /// Where bitmaps are kept.
+    pub(crate) fn bitmaps(&self) -> Bitmaps {
+        self.bitmaps.value
     }
 
     /// libvirt on this host, unless its machines are not to be seen.
@@ -132,6 +206,8 @@ impl Machines {
             scratch: self.scratch.value.clone(),
             scratch_free: self.scratch_free.value,
             job_max: self.job_max.value,
+            freeze_max: self.freeze_max.value,
+            bitmaps: self.bitmaps.value,
         }
     }
 }

@@ -258,7 +258,7 @@ impl Host {
         let config = AgentConfig {
             effort: settings.effort(),
             metrics: Arc::clone(&self.metrics),
-            machines: Some(settings.machines.live(&settings.home.value)),
+            machines: Some(settings.machines.of_home().live(&settings.home.value)),
             apart: Some(servers(&settings.home.value)),
             ..AgentConfig::new(place.worker())
         };

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tresor_proto::v1::AdminDisk;
+use tresor_proto::v1::{AdminDisk, ItemSpec};
 use tresor_worker::source::DiskFormat;
 
 use super::disks::{NamedDisk, parse_disks};
@@ -104,10 +104,58 @@ pub(crate) fn wire_disks(disks: &[NamedDisk], formats: &FormatArgs) -> Result<Ve
     disks.iter().map(disk).collect()
 }
 
+/// Writes into an item the formats that the endings `.avhdx`, `.avhd` and `.vdi` tell. ◆ A disk that the item has as a raw one stays so: earlier versions stored such files as
+/// they were.
+pub(crate) fn name_formats(disks: &mut [AdminDisk], known: Option<&ItemSpec>) {
+    let told = |disk: &AdminDisk| DiskFormat::of_new_disk(Path::new(&disk.path)).filter(|_| disk.format.is_empty());
+    let is_raw = |disk: &AdminDisk| {
+        disk.format
+            .parse()
+            .unwrap_or_else(|_| DiskFormat::of_path(Path::new(&disk.path)))
+            == DiskFormat::Raw
+    };
+    for disk in disks {
+        // An item that was found in its vault has no disks, so nobody knows how they were read.
+        let stays = |known: &ItemSpec| {
+            known.disks.is_empty() || known.disks.iter().any(|old| old.name == disk.name && is_raw(old))
+        };
+        if let Some(format) = told(disk).filter(|_| !known.is_some_and(stays)) {
+            format.name().clone_into(&mut disk.format);
+        }
+    }
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_ending_tells_the_format_of_a_new_disk_and_a_raw_one_stays_raw() {
+        let disk = |path: &str, format: &str| AdminDisk {
+            name: String::from("web"),
+            path: path.to_owned(),
+            format: format.to_owned(),
+        };
+        for (asked, known, format) in [
+            (disk("/a.VDI", ""), None, "vdi"),
+            (disk("/a.avhd", ""), None, "vhd"),
+            (disk("/a.vdi", "raw"), None, "raw"),
+            (disk("/a.img", ""), None, ""),
+            (disk("/a.vdi", ""), Some(disk("/a.vdi", "vdi")), "vdi"),
+            (disk("/a_1.avhdx", ""), Some(disk("/a.vhdx", "")), "vhdx"),
+            (disk("/a.vdi", ""), Some(disk("/a.vdi", "")), ""),
+            (disk("/a.vdi", ""), Some(disk("/a.vdi", "raw")), ""),
+        ] {
+            let known = known.map(|disk| ItemSpec {
+                disks: vec![disk],
+                ..Default::default()
+            });
+            let mut disks = [asked];
+            name_formats(&mut disks, known.as_ref());
+            assert_eq!(disks[0].format, format, "{disks:?} {known:?}");
+        }
+    }
 
     #[test]
     fn a_place_is_a_host_and_an_absolute_path_or_a_path() {

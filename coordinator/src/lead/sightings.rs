@@ -49,7 +49,7 @@ pub(crate) struct Seen {
     pub(crate) disks: u32,
     /// What its definition says about it.
     pub(crate) metadata: BTreeMap<String, String>,
-    /// Items whose checkpoints it has.
+    /// Items whose bitmaps it has.
     pub(crate) marked_by: BTreeSet<ItemId>,
 }
 

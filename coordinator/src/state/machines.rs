@@ -185,7 +185,7 @@ impl State {
         self.items_of_machine(machine).find(is_protected)
     }
 
-    /// Whether checkpoints of an item are of no use on a machine any more. ◆ Of an item that this cluster never had nothing is said: another cluster may back
+    /// Whether bitmaps of an item are of no use on a machine any more. ◆ Of an item that this cluster never had nothing is said: another cluster may back
     /// up the same machine.
     pub fn may_forget_marks(&self, machine: MachineId, item: ItemId) -> bool {
         match self.items.get(&item) {

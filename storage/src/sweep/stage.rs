@@ -157,6 +157,7 @@ impl Stage {
                 root,
                 source_kind: "file".into(),
                 source_format: "raw".into(),
+                sector_size: None,
             }],
             attachments: vec![Attachment {
                 name: "notes".into(),

@@ -1,6 +1,5 @@
 //! A played machine, and what libvirt does with it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
@@ -43,8 +42,6 @@ pub(super) struct Machine {
     /// File systems that are frozen.
     pub(super) frozen: u32,
     pub(super) paused: Option<Pause>,
-    /// Checkpoints that libvirt knows, with the disks in them.
-    pub(super) checkpoints: BTreeMap<String, BTreeSet<String>>,
     pub(super) job: Option<Running>,
     /// The job of somebody else, by its name.
     pub(super) other_job: Option<String>,
@@ -98,34 +95,15 @@ impl Machine {
         self.daemon.as_mut().ok_or_else(|| String::from("the machine is off"))
     }
 
-    /// Learns of a checkpoint whose bitmaps these disks have.
-    pub(super) fn redefine(&mut self, name: String, disks: BTreeSet<String>) -> Result<(), String> {
-        let daemon = self.qemu()?;
-        if let Some(disk) = disks.iter().find(|disk| daemon.bitmaps(disk).get(&name) != Some(&true)) {
-            return Err(format!("{disk} has no whole bitmap {name}"));
+    /// Passes a command on to QEMU.
+    pub(super) fn monitor(&mut self, command: &str, arguments: &Value) -> Result<Value, String> {
+        match (command, self.trouble) {
+            ("block-dirty-bitmap-remove", Some(Trouble::KeepsBitmaps)) => Err(String::from("it is not its day")),
+            ("query-version", Some(Trouble::IoThread { qemu })) => {
+                Ok(json!({ "qemu": { "major": qemu, "minor": 2, "micro": 0 } }))
+            }
+            _ => self.qemu()?.ask(command, arguments),
         }
-        self.checkpoints.insert(name, disks);
-        Ok(())
-    }
-
-    /// Removes a checkpoint with its bitmaps.
-    pub(super) fn forget(&mut self, checkpoint: &str) -> Result<(), String> {
-        if self.job.is_some() || self.other_job.is_some() {
-            return Err(String::from("a job is active"));
-        }
-        let stays = self.trouble.take_if(|trouble| *trouble == Trouble::KeepsCheckpoint);
-        if stays.is_some() {
-            return Err(String::from("it is not its day"));
-        }
-        let targets: Vec<String> = self.disks.iter().map(|disk| disk.target.clone()).collect();
-        let daemon = self.qemu()?;
-        for target in targets {
-            // Also a broken one; and where there is none, nothing is to be done.
-            let bitmap = json!({ "node": target, "name": checkpoint });
-            let _ = daemon.ask("block-dirty-bitmap-remove", &bitmap);
-        }
-        self.checkpoints.remove(checkpoint);
-        Ok(())
     }
 
     /// The target whose image this is.
@@ -201,12 +179,20 @@ impl Machine {
             .holding(Element::new("tpm").holding(backend))
             .holding(Element::new("channel").with("type", "unix").holding(agent));
         let disks = self.disks.iter().fold(devices, |devices, disk| {
+            let mut driver = Element::new("driver").with("name", "qemu").with("type", "qcow2");
+            if matches!(self.trouble, Some(Trouble::IoThread { .. })) {
+                driver.set("iothread", "1");
+            }
             devices.holding(
                 Element::new("disk")
                     .with("type", "file")
                     .with("device", "disk")
-                    .holding(Element::new("driver").with("name", "qemu").with("type", "qcow2"))
-                    .holding(Element::new("source").with("file", text(&disk.image)))
+                    .holding(driver)
+                    .holding(
+                        Element::new("source")
+                            .with("file", text(&disk.image))
+                            .with("node", &disk.target),
+                    )
                     .holding(Element::new("target").with("dev", &disk.target).with("bus", "virtio")),
             )
         });
@@ -222,7 +208,7 @@ impl Machine {
     }
 
     /// As libvirt does it: scratch files above the disks, one transaction, then the exports.
-    pub(super) fn begin(&mut self, backup: &Element, checkpoint: Option<&Element>) -> Result<(), String> {
+    pub(super) fn begin(&mut self, backup: &Element) -> Result<(), String> {
         let daemon = self.daemon.as_mut().ok_or("the machine is off")?;
         if self.job.is_some() || self.other_job.is_some() {
             return Err(String::from("another job is active"));
@@ -237,17 +223,6 @@ impl Machine {
         let said = |order: &Element, name: &str| order.attribute(name).unwrap().to_owned();
         let action = |kind: &str, data: Value| json!({ "type": kind, "data": data });
         let mut actions = Vec::new();
-        let mut marked = BTreeSet::new();
-        let mark = checkpoint.map(|checkpoint| checkpoint.child("name").unwrap().text());
-        for order in checkpoint
-            .into_iter()
-            .flat_map(|checkpoint| orders(checkpoint, "checkpoint", "bitmap"))
-        {
-            let target = said(&order, "name");
-            let bitmap = json!({ "node": target, "name": mark, "persistent": true });
-            actions.push(action("block-dirty-bitmap-add", bitmap));
-            marked.insert(target);
-        }
         let is_scratch_full = self
             .trouble
             .take_if(|trouble| *trouble == Trouble::ScratchFull)
@@ -278,22 +253,7 @@ impl Machine {
             }
             let options = json!({ "driver": "qcow2", "node-name": node, "backing": target, "file": file });
             daemon.ask("blockdev-add", &options)?;
-            let mut export =
-                json!({ "type": "nbd", "id": target, "node-name": node, "name": said(order, "exportname") });
-            if let Some(since) = order.attribute("incremental") {
-                let is_known = self.checkpoints.get(since).is_some_and(|disks| disks.contains(&target));
-                assert!(is_known, "libvirt has no checkpoint {since} of {target}");
-                let bitmap = said(order, "exportbitmap");
-                actions.push(action(
-                    "block-dirty-bitmap-add",
-                    json!({ "node": node, "name": bitmap, "disabled": true }),
-                ));
-                actions.push(action(
-                    "block-dirty-bitmap-merge",
-                    json!({ "node": node, "target": bitmap, "bitmaps": [{ "node": target, "name": since }] }),
-                ));
-                export["bitmaps"] = json!([bitmap]);
-            }
+            let export = json!({ "type": "nbd", "id": target, "node-name": node, "name": said(order, "exportname") });
             actions.push(action(
                 "blockdev-backup",
                 json!({ "job-id": format!("job-{target}"), "device": target, "target": node, "sync": "none" }),
@@ -309,9 +269,6 @@ impl Machine {
             return Err(error);
         }
         self.moment = self.disks.iter().map(|disk| disk.bytes.clone()).collect();
-        if let Some(mark) = mark {
-            self.checkpoints.insert(mark, marked);
-        }
         for export in &exports {
             daemon.ask("block-export-add", export).unwrap();
         }
@@ -343,6 +300,19 @@ impl Machine {
             return;
         };
         std::fs::remove_file(&job.socket).unwrap();
+        // libvirt stops the whole server. This one has the guest's exports, too.
+        eventually("the end of the exports with bitmaps", || {
+            let exports = daemon.ask("query-block-exports", &json!({})).unwrap();
+            let ids = exports
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|export| export["id"].as_str().unwrap());
+            let ids: Vec<&str> = ids.filter(|id| id.starts_with("tresor-")).collect();
+            ids.iter()
+                .for_each(|id| drop(daemon.ask("block-export-del", &json!({ "id": id }))));
+            ids.is_empty().then_some(())
+        });
         for target in &job.targets {
             eventually("the end of all connections to the job", || {
                 daemon.ask("block-export-del", &json!({ "id": target })).ok()

@@ -1,12 +1,13 @@
 //! What is asked of libvirt, and of guards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use tokio::sync::OwnedMutexGuard;
 use tokio_util::sync::CancellationToken;
@@ -14,7 +15,7 @@ use tresor_vocabulary::ids::MachineId;
 use tresor_worker::live::domain::Domain;
 use tresor_worker::live::guard::client::Guards;
 use tresor_worker::live::guard::process;
-use tresor_worker::live::hypervisor::{Hypervisor, HypervisorError, Job, Pause, Pulled, State};
+use tresor_worker::live::hypervisor::{Guest, Hypervisor, HypervisorError, Job, Pause, Pulled, State};
 use tresor_worker::live::xml::Element;
 
 use super::{Agent, Disk, Host, Machine, Trouble};
@@ -97,17 +98,16 @@ impl Hypervisor for Host {
         })
     }
 
-    async fn begin(
-        &self,
-        machine: MachineId,
-        backup: &Element,
-        checkpoint: Option<&Element>,
-    ) -> Result<(), HypervisorError> {
+    async fn begin(&self, machine: MachineId, backup: &Element) -> Result<(), HypervisorError> {
+        self.write_between(machine).await;
+        let id = machine;
         let machine = self.by_id(machine).await?;
         self.note("begin");
-        let (backup, checkpoint) = (backup.clone(), checkpoint.cloned());
-        let begun = with_qemu(machine, move |machine| machine.begin(&backup, checkpoint.as_ref()));
-        begun.await.map_err(refused("begin the backup"))
+        let backup = backup.clone();
+        let begun = with_qemu(machine, move |machine| machine.begin(&backup));
+        let begun = begun.await.map_err(refused("begin the backup"));
+        self.write_between(id).await;
+        begun
     }
 
     async fn abort(&self, machine: MachineId) -> Result<(), HypervisorError> {
@@ -131,11 +131,22 @@ impl Hypervisor for Host {
         Ok(())
     }
 
-    async fn freeze(&self, machine: MachineId, _: &[String]) -> Result<u32, HypervisorError> {
+    async fn guest(&self, machine: MachineId) -> Guest {
+        let machine = self.by_id(machine).await;
+        machine.map_or(Guest::default(), |machine| Guest {
+            is_frozen: machine.frozen > 0,
+            is_windows: machine.agent == Agent::SlowWindows,
+        })
+    }
+
+    async fn freeze(&self, machine: MachineId, _: &[String], limit: Duration) -> Result<u32, HypervisorError> {
         let mut machine = self.by_id(machine).await?;
         self.note("freeze");
         match machine.agent {
-            Agent::Obeys => machine.frozen = 2,
+            Agent::SlowWindows if limit <= Duration::from_secs(60) => {
+                return Err(refused("freeze the file systems")(String::from("it took too long")));
+            }
+            Agent::Obeys | Agent::SlowWindows => machine.frozen = 2,
             Agent::Thaws => {}
             Agent::Silent => {
                 return Err(refused("freeze the file systems")(String::from(
@@ -152,23 +163,18 @@ impl Hypervisor for Host {
         Ok(std::mem::take(&mut machine.frozen))
     }
 
-    async fn checkpoints(&self, machine: MachineId) -> Result<Vec<String>, HypervisorError> {
-        let machine = self.by_id(machine).await?;
-        Ok(machine.checkpoints.keys().cloned().collect())
+    async fn monitor(&self, machine: MachineId, command: &str, arguments: Value) -> Result<Value, HypervisorError> {
+        let command = command.to_owned();
+        let answer = with_qemu(self.by_id(machine).await?, move |machine| {
+            machine.monitor(&command, &arguments)
+        });
+        let answer = answer.await.map_err(refused("send a command to QEMU"));
+        self.write_between(machine).await;
+        answer
     }
 
-    async fn redefine(&self, machine: MachineId, checkpoint: &Element) -> Result<(), HypervisorError> {
-        let name = checkpoint.child("name").unwrap().text();
-        let disks = checkpoint.child("disks").unwrap().children("disk");
-        let disks: BTreeSet<String> = disks.map(|disk| disk.attribute("name").unwrap().to_owned()).collect();
-        let told = with_qemu(self.by_id(machine).await?, move |machine| machine.redefine(name, disks));
-        told.await.map_err(refused("tell libvirt of a checkpoint"))
-    }
-
-    async fn forget(&self, machine: MachineId, checkpoint: &str) -> Result<(), HypervisorError> {
-        let checkpoint = checkpoint.to_owned();
-        let removed = with_qemu(self.by_id(machine).await?, move |machine| machine.forget(&checkpoint));
-        removed.await.map_err(refused("remove a checkpoint"))
+    async fn saved(&self) -> Result<Vec<MachineId>, HypervisorError> {
+        Ok(self.saved.lock().await.clone())
     }
 
     async fn define(&self, definition: &Element) -> Result<(), HypervisorError> {

@@ -328,6 +328,7 @@ impl Cluster {
                 source: disk.source(),
                 changes: Changes::Unknown,
                 follows: None,
+                sector_size: None,
             }],
             files: Vec::new(),
             parent,

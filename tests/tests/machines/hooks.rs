@@ -4,6 +4,7 @@
 use rustix::process::geteuid;
 use tresor_proto::v1;
 use tresor_tests::random::Random;
+use tresor_worker::live::Bitmaps;
 
 use super::{SIZE, Story, write};
 
@@ -30,7 +31,7 @@ async fn a_hook_runs_before_the_guest_is_frozen_and_after_it_goes_on() {
     if !geteuid().is_root() {
         return;
     }
-    let story = Story::unprotected(&[("web", &[SIZE])]).await;
+    let story = Story::unprotected(Bitmaps::Memory, &[("web", &[SIZE])]).await;
     let host = &story.host;
     host.install_hook("db", KEEPS_QUIET);
     story.protect_as("web", hooked()).await;
@@ -50,7 +51,7 @@ async fn long_a_hook_that_fails_prevents_the_backup_unless_it_may_fail() {
     if !geteuid().is_root() {
         return;
     }
-    let story = Story::unprotected(&[("web", &[SIZE])]).await;
+    let story = Story::unprotected(Bitmaps::Memory, &[("web", &[SIZE])]).await;
     let host = &story.host;
     host.install_hook("db", FAILS_BEFORE);
     story.protect_as("web", hooked()).await;

@@ -5,6 +5,7 @@ use std::time::Instant;
 use tresor_proto::v1;
 use tresor_tests::machine::Host;
 use tresor_tests::random::Random;
+use tresor_worker::live::Bitmaps;
 
 use super::{PAUSE, SIZE, Story, read, write};
 use crate::in_process::PATIENCE;
@@ -48,7 +49,7 @@ async fn long_a_backup_waits_for_a_migration_and_never_ends_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_a_machine_that_has_moved_is_backed_up_on_its_new_host() {
-    let story = Story::new(&[("web", &[SIZE])]).await;
+    let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let random = &mut Random::seeded(24);
     write(&story.host, "web", &[SIZE], random).await;
     let first = story.back_up("web").await;
@@ -56,7 +57,7 @@ async fn long_a_machine_that_has_moved_is_backed_up_on_its_new_host() {
 
     // Each host records a change, and the next backup needs both.
     write(&story.host, "web", &[SIZE], random).await;
-    let other = Host::new(&[]).await;
+    let other = Host::new(Bitmaps::Images, &[]).await;
     story.host.move_to("web", &other).await;
     write(&other, "web", &[SIZE], random).await;
     // A worker tells of its machines when it starts, and then only every half minute.

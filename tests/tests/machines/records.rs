@@ -3,6 +3,7 @@
 use tresor_proto::v1;
 use tresor_tests::machine::Trouble;
 use tresor_tests::random::Random;
+use tresor_worker::live::Bitmaps;
 
 use super::{SIZE, Story, read, write};
 use crate::in_process::key;
@@ -12,7 +13,7 @@ const PAGE: usize = 4096;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_a_machine_that_is_off_keeps_its_record_of_changes() {
-    let story = Story::new(&[("web", &[SIZE])]).await;
+    let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
     let random = &mut Random::seeded(6);
     write(host, "web", &[SIZE], random).await;
@@ -40,8 +41,36 @@ async fn long_a_machine_that_is_off_keeps_its_record_of_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_between_any_two_steps_of_a_backup_is_in_this_point_or_in_the_next() {
+    const SEGMENTS: usize = 32;
+    const SEGMENT: usize = tresor_storage::bounds::SEGMENT as usize;
+    let story = Story::unprotected(Bitmaps::Memory, &[("web", &[SEGMENTS * SEGMENT])]).await;
+    let unheld = v1::MachineSpec {
+        freeze: String::from("none"),
+        ..Default::default()
+    };
+    story.protect_as("web", unheld).await;
+    let host = &story.host;
+    // Every backup reads the last data of a disk, whatever the bitmap says.
+    host.write("web", 0, SEGMENTS * SEGMENT - PAGE, vec![7; PAGE]).await;
+    host.trouble("web", Trouble::WritesBetween { next: 1 }).await;
+    story.back_up("web").await;
+    let made = story.back_up("web").await;
+    assert_eq!(read(&made), ["changes"]);
+    story.assert_has(&made, &host.moment("web").await, "second").await;
+
+    // A bitmap in memory ends with its QEMU, and leaves nothing in the image.
+    story.until_one_mark("web").await;
+    host.calm("web").await;
+    host.power_off("web").await;
+    host.start("web").await;
+    assert!(host.bitmaps("web").await.is_empty());
+    story.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_a_copy_of_an_image_that_was_put_back_is_backed_up_as_it_is() {
-    let story = Story::new(&[("web", &[SIZE])]).await;
+    let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
     let random = &mut Random::seeded(7);
     story.back_up("web").await;
@@ -62,8 +91,8 @@ async fn long_a_copy_of_an_image_that_was_put_back_is_backed_up_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_a_broken_record_that_libvirt_knows_nothing_of_is_removed() {
-    let story = Story::new(&[("web", &[SIZE])]).await;
+async fn long_a_broken_record_is_removed() {
+    let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
     story.back_up("web").await;
     // It is written once, and then the host fails.
@@ -71,7 +100,6 @@ async fn long_a_broken_record_that_libvirt_knows_nothing_of_is_removed() {
     host.start("web").await;
     host.kill("web").await;
     host.start("web").await;
-    host.forget_checkpoints("web").await;
     assert_eq!(host.bitmaps("web").await.len(), 1);
     let made = story.back_up("web").await;
     assert_eq!(read(&made), ["the record of changes is missing or broken"]);
@@ -80,16 +108,15 @@ async fn long_a_broken_record_that_libvirt_knows_nothing_of_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_a_useless_record_that_libvirt_knows_nothing_of_is_removed() {
-    let story = Story::new(&[("web", &[SIZE])]).await;
+async fn long_a_useless_record_is_removed() {
+    let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
     story.back_up("web").await;
-    host.trouble("web", Trouble::KeepsCheckpoint).await;
+    host.trouble("web", Trouble::KeepsBitmaps).await;
     story.back_up("web").await;
-    // Its images keep both records, and libvirt knows neither.
+    // Its images keep both records.
     host.power_off("web").await;
     host.start("web").await;
-    host.forget_checkpoints("web").await;
     host.calm("web").await;
     let made = story.back_up("web").await;
     assert_eq!(read(&made), ["changes"]);
@@ -103,7 +130,7 @@ async fn a_record_of_changes_that_was_wrong_is_found_and_trusted_no_more() {
         read_all_every: 2,
         ..Default::default()
     };
-    let story = Story::unprotected(&[("web", &[SIZE])]).await;
+    let story = Story::unprotected(Bitmaps::Images, &[("web", &[SIZE])]).await;
     story.protect_as("web", every_second.clone()).await;
     let host = &story.host;
     let page = Random::seeded(8).bytes(PAGE);
@@ -143,7 +170,7 @@ async fn a_record_of_changes_that_was_wrong_is_found_and_trusted_no_more() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_an_item_that_names_its_disks_becomes_a_machine_and_keeps_what_it_has() {
-    let story = Story::unprotected(&[("web", &[SIZE])]).await;
+    let story = Story::unprotected(Bitmaps::Images, &[("web", &[SIZE])]).await;
     let host = &story.host;
     let random = &mut Random::seeded(10);
     for _ in 0..3 {

@@ -11,6 +11,7 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_testkit::wait::Wait;
 use tresor_tests::machine::Trouble;
 use tresor_tests::random::{Random, Replay, seed};
+use tresor_worker::live::Bitmaps;
 
 use super::{Guest, PAUSE, Story, until_begun, until_free, write};
 
@@ -31,7 +32,6 @@ enum Event {
     Nothing,
     PowerCycle,
     MachineKilled,
-    CheckpointsForgotten,
     BitmapsDropped,
     ShrunkAndGrown,
     Resized,
@@ -42,11 +42,10 @@ enum Event {
 }
 
 impl Event {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 10] = [
         Self::Nothing,
         Self::PowerCycle,
         Self::MachineKilled,
-        Self::CheckpointsForgotten,
         Self::BitmapsDropped,
         Self::ShrunkAndGrown,
         Self::Resized,
@@ -75,13 +74,13 @@ fn size(random: &mut Random) -> usize {
 }
 
 /// Half of the rounds, with so many disks at first.
-async fn play(disks: usize) {
+async fn play(bitmaps: Bitmaps, disks: usize) {
     let seed = seed(disks as u64);
     let _replay = Replay(seed);
     let rounds: u32 = std::env::var("TRESOR_ROUNDS").map_or(30, |rounds| rounds.parse().unwrap());
     let mut random = Random::seeded(seed);
     let sizes: Vec<usize> = (0..disks).map(|_| size(&mut random)).collect();
-    let story = Story::unprotected(&[(WEB, &sizes)]).await;
+    let story = Story::unprotected(bitmaps, &[(WEB, &sizes)]).await;
     // Nothing is read in full because it is time for that.
     let machine = v1::MachineSpec {
         read_all_every: 10_000,
@@ -105,12 +104,17 @@ async fn play(disks: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_whatever_happens_every_point_has_the_disk_of_its_moment() {
-    Box::pin(play(1)).await;
+    Box::pin(play(Bitmaps::Images, 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_whatever_happens_every_point_has_all_eight_disks_of_its_moment() {
-    Box::pin(play(8)).await;
+    Box::pin(play(Bitmaps::Images, 8)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_whatever_happens_bitmaps_in_memory_miss_no_change() {
+    Box::pin(play(Bitmaps::Memory, 2)).await;
 }
 
 impl Rounds {
@@ -157,6 +161,11 @@ impl Rounds {
     async fn before_backup(&mut self, event: Event) {
         let host = &self.story.host;
         let disk = self.random.below(self.sizes.len() as u64) as usize;
+        let adds_disk = event == Event::DiskAdded && self.sizes.len() < self.disks_max;
+        let restarts = adds_disk || matches!(event, Event::PowerCycle | Event::ShrunkAndGrown | Event::Resized);
+        if restarts && host.config().bitmaps == Bitmaps::Memory {
+            self.how.fill(LOST);
+        }
         match event {
             Event::PowerCycle => {
                 host.power_off(WEB).await;
@@ -167,7 +176,6 @@ impl Rounds {
                 host.start(WEB).await;
                 self.how.fill(LOST);
             }
-            Event::CheckpointsForgotten => host.forget_checkpoints(WEB).await,
             Event::BitmapsDropped => {
                 host.drop_bitmaps(WEB, disk).await;
                 self.how[disk] = LOST;
@@ -185,7 +193,7 @@ impl Rounds {
                 host.resize(WEB, disk, self.sizes[disk]).await;
                 host.start(WEB).await;
             }
-            Event::DiskAdded if self.sizes.len() < self.disks_max => {
+            Event::DiskAdded if adds_disk => {
                 host.power_off(WEB).await;
                 self.sizes.push(size(&mut self.random));
                 host.add_disk(WEB, self.sizes[self.sizes.len() - 1]).await;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio_util::task::AbortOnDropHandle;
 use tresor_proto::v1;
 use tresor_tests::machine::{Agent, Host};
+use tresor_worker::live::Bitmaps;
 
 use super::{SIZE, Story};
 use crate::in_process::PATIENCE;
@@ -45,9 +46,9 @@ impl Story {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_machines_of_two_hosts_are_backed_up_as_they_were_at_one_moment() {
-    let story = Story::unprotected(&[("app", &[SIZE]), ("web", &[SIZE]), ("old", &[SIZE])]).await;
+    let story = Story::unprotected(Bitmaps::Memory, &[("app", &[SIZE]), ("web", &[SIZE]), ("old", &[SIZE])]).await;
     story.host.power_off("old").await;
-    let other = Host::new(&[("db", &[SIZE])]).await;
+    let other = Host::new(Bitmaps::Memory, &[("db", &[SIZE])]).await;
     let membership = story.cluster.join("w2").await;
     let second = story.cluster.start_beside("w2", &membership, Some(other.config()));
     let spec = v1::PolicySpec {

@@ -73,3 +73,29 @@ fn long_a_worker_hands_single_files_over_also_after_it_was_killed() {
     let found = cluster.verb(&["files", "find", "web", "HOST*"]);
     assert_eq!(found["files"][0]["path"], "/etc/hostname", "{found}");
 }
+
+#[test]
+fn long_paths_follow_bind_mounts_and_need_no_name_of_the_only_file_system() {
+    if image_or_skipped("paths of files").is_none() {
+        return;
+    }
+    let mut cluster = Cluster::start(1);
+    cluster.add_worker("w1");
+    cluster.make_vault();
+    let fstab = "/dev/vda / ext4 defaults 0 1\n/data/www /var/www none bind\nnas:/home /home nfs rw\n";
+    let plain = [("data/www/index", "hello")];
+    let system = [plain[0], ("var/www/.hidden", ""), ("etc/fstab", fstab)];
+    for (item, files, path) in [("plain", &plain[..], "/data/www"), ("system", &system, "/var/www")] {
+        let bytes = disk(&cluster, files);
+        std::fs::remove_file(cluster.path("disk")).unwrap();
+        cluster.protect(item, &bytes);
+        cluster.job_is(cluster.begin_backup(item), "done");
+        let listed = cluster.run(&["files", "ls", item, path], &[]);
+        assert_eq!(listed.value()["files"][0]["path"], format!("{path}/index"), "{listed}");
+        assert_eq!(
+            listed.stderr.contains("nas:/home at /home"),
+            item == "system",
+            "{listed}"
+        );
+    }
+}

@@ -253,14 +253,12 @@ impl Host {
             let line = lines
                 .iter()
                 .find(|line| line["text"].as_str().unwrap().starts_with(what));
-            milliseconds(
-                line.unwrap_or_else(|| panic!("{what}: {log}"))["time"]
-                    .as_str()
-                    .unwrap(),
-            )
+            line.map(|line| milliseconds(line["time"].as_str().unwrap()))
         };
-        let held = at("the backup job has begun").saturating_sub(at("the guest is held"));
-        self.held.borrow_mut().push(held);
+        let begun = at("the backup job has begun").unwrap_or_else(|| panic!("{log}"));
+        self.held
+            .borrow_mut()
+            .extend(at("the guest is held").map(|held| begun.saturating_sub(held)));
         let disks = made["disks"].as_array().unwrap().iter();
         let read = disks.map(|disk| disk["read"].as_str().unwrap().to_owned());
         (made["point"].as_str().unwrap().to_owned(), read.collect())

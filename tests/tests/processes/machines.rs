@@ -36,6 +36,9 @@ fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point(
     let Some(host) = Host::or_skipped("a real guest is backed up while it runs") else {
         return;
     };
+    // Only bitmaps in images go on above a snapshot.
+    let settings = "[machines]\nbitmaps = \"images\"\n";
+    std::fs::write(host.path("/var/lib/tresor/config.toml"), settings).unwrap();
     host.start_guest();
     let (first, read) = host.back_up(["--machine", "web"]);
     assert_eq!(read, ["it is the first backup"; 2]);
@@ -56,8 +59,15 @@ fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point(
     let (vda, vdb) = (count("vda"), count("vdb"));
     assert!(vda == vdb || vda == vdb + 1, "{vda} and {vdb} are of two moments");
 
+    // The freeze of another program outlasts a backup.
+    host.virsh(&["domfsfreeze", "web"]);
+    let (point, _) = host.back_up(ITEM);
+    assert!(host.is_frozen());
+    host.virsh(&["domfsthaw", "web"]);
+    assert_eq!(host.json(WORKER, &["point", "show", &point])["consistency"], "crash");
+
     // From now on scratch files are in a folder of their own, as the manual makes it.
-    let settings = format!("[machines]\nscratch = \"{SCRATCH}\"\n");
+    let settings = format!("{settings}scratch = \"{SCRATCH}\"\n");
     std::fs::write(host.path("/var/lib/tresor/config.toml"), settings).unwrap();
 
     // The worker dies while the guest is held: it goes on, and no job is left.
@@ -92,10 +102,10 @@ fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point(
     host.virsh(&["snapshot-create-as", "web", "before"]);
     let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/machines.md");
     let manual = std::fs::read_to_string(manual).unwrap();
-    for order in ["virsh checkpoint-list MACHINE", "virsh snapshot-revert MACHINE"] {
+    for order in ["tresor worker clean --machine MACHINE", "virsh snapshot-revert MACHINE"] {
         let order = manual.lines().find(|line| line.starts_with(order)).unwrap();
         let order = order.replace("MACHINE", "web").replace("SNAPSHOT", "before");
-        said(&mut host.inside("sh", &["-c", &order]));
+        said(&mut host.inside("sh", &["-c", &format!("PATH=/run/bin:$PATH; {order}")]));
     }
     assert_eq!(host.virsh(&["checkpoint-list", "web", "--name"]).trim(), "");
     host.until_it_answers("web");

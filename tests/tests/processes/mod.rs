@@ -25,6 +25,7 @@ mod files;
 mod full_disk;
 mod killed_leader;
 mod killed_worker;
+mod libvirt;
 mod lost;
 mod machines;
 mod majority;

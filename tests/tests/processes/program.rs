@@ -109,7 +109,7 @@ pub(crate) struct Ran {
     args: String,
     pub(crate) code: i32,
     stdout: String,
-    stderr: String,
+    pub(crate) stderr: String,
 }
 
 impl Ran {

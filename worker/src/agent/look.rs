@@ -16,11 +16,11 @@ use super::failure::Failure;
 use super::port::{Coordinator, LeaseVault, Life, RestoreWork, WorkDisk};
 use super::vaults::Vaults;
 use super::wire;
-use super::work::{place_of, source_spec};
+use super::work::{place_of, refuse_saved, source_spec};
 use crate::blocking::blocking;
 use crate::control::manifests::read_logged;
 use crate::live::{LiveConfig, LiveError, anew, now};
-use crate::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
+use crate::restore::{Existing, choose_disks, losses, merge_gap, outlook, place_disks};
 use crate::source;
 
 /// Longest look: a disk may be on a server that is away, and a person waits.
@@ -115,6 +115,11 @@ impl Looker {
             plan.refused.clear();
             refuse(&mut plan, &error.into(), vault);
         }
+        if let Err(error) = refuse_saved(self.machines.as_ref(), &placed).await {
+            refuse(&mut plan, &error, vault);
+        }
+        let lost = losses(&reader, &manifest, (&placed, existing), work.machine.is_some());
+        plan.warnings.extend(lost.await);
         let config = self.machines.clone().filter(|config| config.hypervisor.is_some());
         if config.is_none() && starts_now {
             plan.warnings.push(String::from(

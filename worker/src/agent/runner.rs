@@ -346,7 +346,9 @@ impl Agent {
                 self.due.poll = now;
                 self.terms = Some(terms);
                 let machines = self.config.machines.as_ref().filter(|_| self.config.jobs);
-                if let Some(hypervisor) = machines.and_then(|machines| machines.hypervisor.clone()) {
+                if let Some(hypervisor) =
+                    machines.and_then(|machines| Some((machines.hypervisor.clone()?, machines.bitmaps)))
+                {
                     let coordinator = Arc::clone(&self.coordinator);
                     let reporting =
                         discover::report(hypervisor, coordinator, self.life, Arc::clone(&self.config.metrics));

@@ -193,6 +193,10 @@ pub(super) struct MachineControl {
     pub(super) read: Vec<(String, Option<Why>)>,
     pub(super) left_out: Vec<(String, LeftOut)>,
     pub(super) warnings: Vec<String>,
+    /// What the point lacks beside disks, a sentence each.
+    pub(super) lacks: Vec<String>,
+    /// Bytes that were read to check the record of changes.
+    pub(super) bytes_sampled: u64,
     pub(super) checked: Vec<Checked>,
     pub(super) nodes: Arc<dyn NodeSource>,
     pub(super) metrics: Arc<Metrics>,
@@ -248,7 +252,8 @@ impl Control for MachineControl {
         Ok(control.session)
     }
 
-    async fn commit(&self, commit: Commit) -> Result<(), ControlError> {
+    async fn commit(&self, mut commit: Commit) -> Result<(), ControlError> {
+        commit.counts.bytes_read += self.bytes_sampled;
         let made = self.together.control.made(&commit, self.routed.as_ref(), &self.harmed);
         let made = made.await?;
         let mut report = report(&commit);
@@ -257,7 +262,7 @@ impl Control for MachineControl {
             disk.read = read.map(|(_, why)| how_read(*why)).unwrap_or_default();
             disk.name.insert_str(0, &self.prefix);
         }
-        report.warnings.extend_from_slice(&self.warnings);
+        report.warnings.extend(self.warnings.iter().chain(&self.lacks).cloned());
         let waiting = Waiting {
             made: MachineMade {
                 item: self.item,
@@ -266,7 +271,7 @@ impl Control for MachineControl {
                 read_all: self.read_all,
                 bitmap_lied: self.has_lied(&commit).await,
                 moment: self.moment,
-                notes: notes(&self.read, &self.left_out),
+                notes: [self.lacks.clone(), notes(&self.read, &self.left_out)].concat(),
                 counts: commit.counts,
             },
             report,

@@ -124,6 +124,8 @@ pub struct BackupDisk {
     pub changes: Changes,
     /// The name of the parent's disk that it was, where that had another name.
     pub follows: Option<String>,
+    /// Bytes of a logical sector, if the caller knows more than the source.
+    pub sector_size: Option<u32>,
 }
 
 /// Hears that all disks were read, before the point is made.

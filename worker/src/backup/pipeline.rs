@@ -157,6 +157,7 @@ async fn make(
         root,
         source_kind: kind_name(disk.source.description().kind).to_owned(),
         source_format: disk.source.description().format.to_string(),
+        sector_size: disk.sector_size.or(disk.source.sector_size()),
     });
     let manifest = Manifest {
         vault: vault.id,

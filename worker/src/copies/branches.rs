@@ -136,7 +136,11 @@ impl Copier<'_> {
                 disk: PointDisk::new(Arc::clone(&reader), disk.root),
                 is_live: branch.live,
                 description: SourceDescription {
-                    kind: SourceKind::File,
+                    kind: if disk.source_kind == "nbd" {
+                        SourceKind::Nbd
+                    } else {
+                        SourceKind::File
+                    },
                     format: disk.source_format.parse().unwrap_or(DiskFormat::Raw),
                     path: branch.object_name().into(),
                     looks_like: None,
@@ -144,6 +148,7 @@ impl Copier<'_> {
             }),
             changes: Changes::Unknown,
             follows: None,
+            sector_size: disk.sector_size,
         });
         let mut files = Vec::new();
         for name in BTreeSet::from_iter(branch.attachments.iter().map(|part| &part.name)) {

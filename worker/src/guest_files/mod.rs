@@ -131,6 +131,8 @@ pub struct OpenPoint {
     drives: Arc<Vec<(String, Option<GuestPath>)>>,
     /// What the tools complained about when they looked for volumes.
     complaint: Option<String>,
+    /// The folder of the only file system, where the disks have no system.
+    only: Option<GuestPath>,
 }
 
 /// Files as they are found.
@@ -182,6 +184,7 @@ impl OpenPoint {
             volumes: Arc::default(),
             drives: Arc::default(),
             complaint,
+            only: None,
         };
         let (places, more) = opened.mount(&devices, &names).await?;
         let complaints: Vec<String> = opened.complaint.take().into_iter().chain(more).collect();
@@ -214,7 +217,7 @@ impl OpenPoint {
     }
 
     /// Puts the file systems where the machine has them, and each below its own name. Also gives what a person has to know of that.
-    async fn mount(&self, devices: &[Device], names: &[String]) -> Result<(Vec<Place>, Vec<String>), FilesError> {
+    async fn mount(&mut self, devices: &[Device], names: &[String]) -> Result<(Vec<Place>, Vec<String>), FilesError> {
         for device in devices {
             if let Some(folder) = &device.folder {
                 let name = name_of(devices, device, names);
@@ -230,6 +233,7 @@ impl OpenPoint {
         }
         let (systems, damage) = self.systems(devices).await?;
         let mut complaints = Vec::from_iter(damage);
+        let (mut binds, mut only) = (Vec::new(), None);
         let wanted = match systems.first() {
             Some(mut system) => {
                 let mut text = self.mounts_of(system).await?;
@@ -240,7 +244,12 @@ impl OpenPoint {
                 complaints.extend(several((devices, names), &systems, system));
                 match system.is_windows() {
                     true => of_windows(devices, system.device, &registry::drives(&text)),
-                    false => of_linux(devices, (system.device, &system.root), &text),
+                    false => {
+                        let places = of_linux(devices, (system.device, &system.root), &text);
+                        complaints.extend(places::unmounted(&text, &places));
+                        binds = places::binds(&text);
+                        places
+                    }
                 }
             }
             // No system is on these disks, or one that we do not know.
@@ -253,27 +262,58 @@ impl OpenPoint {
                         at: GuestPath::parse(name.as_bytes()).ok()?,
                     })
                 });
-                named.collect()
+                let named: Vec<Place> = named.collect();
+                if let [place] = &named[..] {
+                    only = Some(place.at.clone());
+                }
+                named
             }
         };
         let mut places = Vec::with_capacity(wanted.len());
         for place in wanted {
-            // The way to it may lead through links of what is mounted already.
-            let at = match self.resolve(&Tree::Machine, &place.at, true).await {
-                Ok(at) => at,
-                Err(FilesError::Missing(_)) => within(MACHINE, &place.at),
-                Err(error) => return Err(error),
-            };
-            let bind = Question::new("bind").with(&place.folder).with(at);
-            match self.ports.done(bind).await {
-                Ok(_) => places.push(place),
+            match self.bind(&place.folder, &place.at).await {
+                Ok(()) => places.push(place),
                 Err(FilesError::Incomplete(why)) => {
                     tracing::warn!(at = %place.at, why, "a file system is not shown where the machine has it; its volume shows it");
                 }
                 Err(error) => return Err(error),
             }
         }
+        for (from, at) in binds {
+            let bound = async {
+                self.bind(&self.resolve(&Tree::Machine, &from, true).await?, &at)
+                    .await?;
+                // It hides the file systems that the machine mounts within it.
+                let hidden: Vec<&Place> = places
+                    .iter()
+                    .filter(|place| place.at.parts().starts_with(at.parts()) && place.at != at)
+                    .collect();
+                for place in hidden {
+                    self.bind(&place.folder, &place.at).await?;
+                }
+                Ok(())
+            };
+            match bound.await {
+                Err(FilesError::Missing(_) | FilesError::Incomplete(_) | FilesError::Circle(_)) => {
+                    complaints.push(format!("paths do not lead to {from}, which the machine mounts at {at}"));
+                }
+                bound => bound?,
+            }
+        }
+        self.only = only;
         Ok((places, complaints))
+    }
+
+    /// Shows a folder of the image at a path of the machine. The way there may lead through links of what is mounted already.
+    async fn bind(&self, folder: &[u8], at: &GuestPath) -> Result<(), FilesError> {
+        let at = match self.resolve(&Tree::Machine, at, true).await {
+            Err(FilesError::Missing(_)) => within(MACHINE, at),
+            at => at?,
+        };
+        self.ports
+            .done(Question::new("bind").with(folder).with(at))
+            .await
+            .map(drop)
     }
 
     /// The file that tells what a system mounts.
@@ -319,6 +359,12 @@ impl OpenPoint {
     /// The folder of the image where a path begins, and what is left of the path. Links lead within that folder.
     fn begin(&self, tree: &Tree, path: &GuestPath) -> Result<(String, GuestPath), FilesError> {
         let Tree::Volume(name) = tree else {
+            // A path need not begin with the name of the only file system.
+            if let (Some(only), Some(first)) = (&self.only, path.parts().first())
+                && only.parts().first() != Some(first)
+            {
+                return Ok((format!("{MACHINE}{only}"), path.clone()));
+            }
             return Ok((MACHINE.to_owned(), path.clone()));
         };
         let is_volume = |name: &str| self.volumes.iter().any(|volume| volume.name == name);

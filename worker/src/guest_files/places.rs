@@ -134,6 +134,18 @@ struct Line {
     at: GuestPath,
     /// The folder of a btrfs file system; empty for all of it. None: the default one.
     subvolume: Option<String>,
+    /// Its type and its options.
+    words: Vec<String>,
+}
+
+impl Line {
+    fn says(&self, words: &[&str]) -> bool {
+        self.words.iter().any(|word| words.contains(&word.as_str()))
+    }
+
+    fn is_bind(&self) -> bool {
+        self.says(&["bind", "rbind"])
+    }
 }
 
 /// Decodes `\040`, as `fstab` writes a space.
@@ -165,7 +177,7 @@ fn lines(fstab: &[u8]) -> Vec<Line> {
         let mut words = line.split_whitespace();
         let what = words.next().filter(|word| !word.starts_with('#'))?;
         let at = words.next().filter(|at| at.starts_with('/'))?;
-        let options = words.nth(1).unwrap_or_default();
+        let (kind, options) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
         let subvolume = options.split(',').find_map(|option| match option {
             "subvolid=0" | "subvolid=5" => Some(""),
             option => option.strip_prefix("subvol="),
@@ -174,6 +186,7 @@ fn lines(fstab: &[u8]) -> Vec<Line> {
             what: String::from_utf8_lossy(&decoded(what)).into_owned(),
             at: GuestPath::parse(&decoded(at)).ok()?,
             subvolume: subvolume.map(str::to_owned),
+            words: kind.split(',').chain(options.split(',')).map(str::to_owned).collect(),
         })
     });
     lines.collect()
@@ -264,6 +277,36 @@ pub(super) fn of_linux(devices: &[Device], root: (usize, &str), fstab: &[u8]) ->
         at: GuestPath::default(),
     };
     std::iter::once(root).chain(places).collect()
+}
+
+/// The bind mounts of an `fstab`, in its order: a folder of the machine, and where the machine shows it, too.
+pub(super) fn binds(fstab: &[u8]) -> Vec<(GuestPath, GuestPath)> {
+    let lines = lines(fstab).into_iter().filter(Line::is_bind);
+    lines
+        .filter_map(|line| Some((GuestPath::parse(line.what.as_bytes()).ok()?, line.at)))
+        .collect()
+}
+
+/// What a person has to know if an `fstab` mounts files that none of these places has, such as a network share.
+pub(super) fn unmounted(fstab: &[u8], places: &[Place]) -> Option<String> {
+    let has_files = |line: &Line| {
+        (line.what.contains(['/', '=']) || line.says(&["overlay"]))
+            && !line.says(&["noauto", "swap", "proc", "tmpfs", "devpts", "sysfs"])
+    };
+    let is_missing = |line: &Line| !line.is_bind() && !places.iter().any(|place| place.at == line.at);
+    let missing = lines(fstab)
+        .into_iter()
+        .filter(|line| has_files(line) && is_missing(line));
+    let missing: Vec<String> = missing
+        .take(NAMED_MAX)
+        .map(|line| format!("{} at {}", escaped(line.what.as_bytes()), line.at))
+        .collect();
+    (!missing.is_empty()).then(|| {
+        format!(
+            "paths do not lead to these mounts of the machine: {}",
+            missing.join(", ")
+        )
+    })
 }
 
 /// The drives of Windows. `system`: the device that Windows is on. It is C: unless the registry says otherwise.
@@ -397,6 +440,17 @@ mod tests {
         );
         let by_label = of_linux(&devices, (2, "/v/dm-0"), br"LABEL=my\040disk /data ext4");
         assert_eq!(shown(&devices, &by_label)[1], "vdb /v/vdb /data");
+    }
+
+    #[test]
+    fn bind_mounts_are_followed_and_mounts_that_the_point_lacks_are_named() {
+        let fstab = b"/dev/vda1 / ext4\n/data/www /var/www none bind\nnas:/home /home nfs rw\nUUID=9 /old xfs rw\n\
+            tmpfs /tmp tmpfs\nproc /proc proc\n/dev/sr0 /media/cd iso9660 user,noauto\n";
+        let binds: Vec<String> = binds(fstab).iter().map(|(from, at)| format!("{from} {at}")).collect();
+        assert_eq!(binds, ["/data/www /var/www"]);
+        let places = of_linux(&[device("vda1", 0, 1, "ext4")], (0, "/v/vda1"), fstab);
+        let said = unmounted(fstab, &places).unwrap_or_default();
+        assert!(said.ends_with(": nas:/home at /home, UUID=9 at /old"), "{said}");
     }
 
     /// Where systems are looked for on a btrfs file system with this default subvolume.

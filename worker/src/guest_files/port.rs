@@ -102,7 +102,7 @@ impl Ports {
         disks: &[Arc<dyn Exported>],
         memory: Memory,
     ) -> Result<Arc<Self>, FilesError> {
-        let runner = Runner::next();
+        let runner = crate::blocking::blocking(Runner::next).await;
         match Self::boot(image, disks, (memory, runner)).await {
             Err(error @ (FilesError::Ended(_) | FilesError::Silent)) if runner == Runner::Processor => {
                 tracing::warn!(%error, "trying again without KVM");

@@ -6,6 +6,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -61,9 +62,11 @@ pub(super) enum Runner {
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 impl Runner {
-    /// Who runs the next machine.
+    /// Who runs the next machine. Blocks for some milliseconds.
     pub(super) fn next() -> Self {
-        Self::with(Path::new(KVM), HAS_FAILED.load(Ordering::Relaxed))
+        let is_closed =
+            || std::fs::metadata(KVM).is_ok_and(|kvm| is_for_root(kvm.mode(), kvm.gid())) && Stranger::new().is_other();
+        Self::with(Path::new(KVM), HAS_FAILED.load(Ordering::Relaxed) || is_closed())
     }
 
     /// Without access to KVM, QEMU would fall back by itself. But the machine would have only the short time of KVM to boot, and a busy host would boot it twice.
@@ -88,6 +91,12 @@ impl Runner {
     }
 }
 
+/// Whether a device with this mode and group is closed to a [`Stranger`], who gets the device's group unless that is root's.
+fn is_for_root(mode: u32, group: u32) -> bool {
+    let allowed = if group == 0 { mode } else { mode >> 3 };
+    allowed & 0o6 != 0o6
+}
+
 /// A running machine. It ends when this is dropped.
 pub(super) struct Vm {
     server: Arc<Server>,
@@ -106,7 +115,7 @@ pub(super) struct Vm {
 fn arguments(
     image: &Image,
     (folder, images): (&Path, &Path),
-    disks: usize,
+    sector_sizes: &[Option<u32>],
     (memory, runner): (Memory, Runner),
 ) -> Option<Vec<OsString>> {
     let within = |name: &str| folder.join(name).to_str().map(str::to_owned);
@@ -157,7 +166,7 @@ fn arguments(
             format!("virtserialport,chardev=port{port},name=tresor.{port}"),
         );
     }
-    for disk in 0..disks {
+    for (disk, sector_size) in sector_sizes.iter().enumerate() {
         let (vault, file, overlay) = (format!("vault{disk}"), format!("file{disk}"), format!("disk{disk}"));
         let socket = json!({ "type": "unix", "path": within("disks")? });
         let nodes = [
@@ -168,7 +177,14 @@ fn arguments(
         for node in nodes {
             add("-blockdev", node.to_string());
         }
-        add("-device", format!("virtio-blk-pci,drive={overlay},serial={disk}"));
+        let sectors = sector_size.map(|size| format!(",logical_block_size={size},physical_block_size={size}"));
+        add(
+            "-device",
+            format!(
+                "virtio-blk-pci,drive={overlay},serial={disk}{}",
+                sectors.unwrap_or_default()
+            ),
+        );
     }
     Some(words.into_iter().map(OsString::from).collect())
 }
@@ -185,7 +201,7 @@ impl Vm {
             let overlay = images.0.join(format!("{number}.qcow2"));
             crate::qemu::create(&overlay, DiskFormat::Qcow2, disk.size()).await?;
         }
-        let count = disks.len();
+        let sector_sizes: Vec<_> = disks.iter().map(|disk| disk.sector_size()).collect();
         let exports = disks.into_iter().enumerate();
         let exports = exports.map(|(number, disk)| Export::new(number.to_string(), disk));
         let serving = server::Server::new(exports.collect(), ServerLimits::default());
@@ -209,7 +225,7 @@ impl Vm {
             } else {
                 image
             };
-            let arguments = arguments(&image, (&sockets, &files), count, (memory, runner));
+            let arguments = arguments(&image, (&sockets, &files), &sector_sizes, (memory, runner));
             let arguments = arguments.ok_or(QemuError::Name)?;
             stranger.own(&sockets)?;
             stranger.own(&files)?;
@@ -322,12 +338,16 @@ mod tests {
             tools: "/image/initrd".into(),
         };
         let folders = (Path::new("/tmp/a,b"), Path::new("/var/tmp/c"));
-        let words = arguments(&image, folders, 2, (Memory::Usual, Runner::Qemu)).expect("it is text");
+        let words = arguments(&image, folders, &[None, Some(4096)], (Memory::Usual, Runner::Qemu)).expect("it is text");
         let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
         let all = words.join(" ");
         assert!(!all.contains("net"), "{all}");
         assert!(all.contains("path=/tmp/a,,b/port0") && all.contains("-m 384"), "{all}");
         assert!(!all.contains("kvm"), "{all}");
+        assert!(
+            all.contains("serial=0 ") && all.contains("serial=1,logical_block_size=4096"),
+            "{all}"
+        );
         let ports = words.iter().filter(|word| word.starts_with("virtserialport")).count();
         assert!(all.contains(&format!(" tresor_ports={ports} ")), "{all}");
         let nodes = words.iter().filter(|word| word.starts_with('{'));
@@ -344,5 +364,14 @@ mod tests {
         assert_eq!(Runner::with(there, false), Runner::Processor);
         assert_eq!(Runner::with(there, true), Runner::Qemu);
         assert_eq!(Runner::with(missing, false), Runner::Qemu);
+        for (mode, group, is_closed) in [
+            (0o600, 0, true),
+            (0o660, 0, true),
+            (0o666, 0, false),
+            (0o660, 104, false),
+            (0o600, 104, true),
+        ] {
+            assert_eq!(is_for_root(mode, group), is_closed, "{mode:o} {group}");
+        }
     }
 }

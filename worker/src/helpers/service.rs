@@ -203,6 +203,7 @@ async fn read(
         let request = RangeRequest {
             disk: BackupDisk {
                 follows: None,
+                sector_size: None,
                 name: disk.name.clone(),
                 source,
                 changes: Changes::Unknown,

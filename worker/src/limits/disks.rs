@@ -33,6 +33,10 @@ impl DiskSource for PacedSource {
         self.inner.description()
     }
 
+    fn sector_size(&self) -> Option<u32> {
+        self.inner.sector_size()
+    }
+
     async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
         self.inner.allocated(within).await
     }

@@ -13,10 +13,10 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::MachineId;
 
-use super::definition::{Wishes, renew};
+use super::attached::{DEFINITION, RUNNING, TPM_FILE, TPMS, VARIABLES};
+use super::definition::{Wishes, as_it_ran, renew};
 use super::domain::{Domain, DomainError};
-use super::hypervisor::{HypervisorError, State};
-use super::job::{DEFINITION, RUNNING, TPMS, VARIABLES};
+use super::hypervisor::{Hypervisor, HypervisorError, State};
 use super::now::Moving;
 use super::xml::Element;
 use super::{LiveError, MachineConfig};
@@ -37,21 +37,28 @@ pub(crate) struct Anew {
     /// What is written besides the disks.
     files: Vec<(PathBuf, Vec<u8>)>,
     variables: Option<PathBuf>,
+    tpm_file: Option<PathBuf>,
+    /// It may take the place of the old machine.
+    replaces: bool,
     /// What a person has to know about it.
     notes: Vec<String>,
 }
 
-/// Reads the machine's definition from a point.
-async fn definition(reader: &VaultReader, point: &Manifest) -> Result<(Element, Domain), WorkerError> {
-    let mut file = attachments::read(reader, point, DEFINITION).await?;
-    if file.is_none() {
-        file = attachments::read(reader, point, RUNNING).await?;
+/// Reads the machine's definition from a point, with the disks that the machine ran with. Also answers how its two definitions differ.
+async fn definition(reader: &VaultReader, point: &Manifest) -> Result<(Element, Domain, Vec<String>), WorkerError> {
+    let mut found = Vec::new();
+    for name in [DEFINITION, RUNNING] {
+        if let Some(file) = attachments::read(reader, point, name).await? {
+            let parsed = Element::parse(&String::from_utf8_lossy(&file));
+            found.push(parsed.map_err(|error| LiveError::from(DomainError::from(error)))?);
+        }
     }
-    let file = file.ok_or(LiveError::NoDefinition(point.point))?;
-    let before =
-        Element::parse(&String::from_utf8_lossy(&file)).map_err(|error| LiveError::from(DomainError::from(error)))?;
+    let (Some(stored), Some(running)) = (found.first(), found.last()) else {
+        return Err(LiveError::NoDefinition(point.point).into());
+    };
+    let (before, notes) = as_it_ran(stored, running).map_err(LiveError::from)?;
     let domain = Domain::of(&before).map_err(LiveError::from)?;
-    Ok((before, domain))
+    Ok((before, domain, notes))
 }
 
 /// The UUID of the new machine: `fresh`, if it does not keep that of the point.
@@ -73,7 +80,7 @@ pub(crate) async fn look(
     target: &MachineTarget,
     replaces: bool,
 ) -> Result<(), WorkerError> {
-    let (_, domain) = definition(reader, point).await?;
+    let (_, domain, _) = definition(reader, point).await?;
     let machine = identity(&domain, target, MachineId::random());
     check_room(config, machine, &target.name, replaces).await?;
     Ok(())
@@ -90,17 +97,24 @@ impl Anew {
         folder: &Path,
         replaces: bool,
     ) -> Result<Self, WorkerError> {
-        let (before, domain) = definition(reader, point).await?;
+        let (before, domain, mut notes) = definition(reader, point).await?;
         let machine = identity(&domain, target, fresh);
-        check_room(&config, machine, &target.name, replaces).await?;
+        if check_room(&config, machine, &target.name, replaces).await? {
+            notes.extend(
+                old_state(config.hypervisor.as_ref(), machine)
+                    .await
+                    .map_err(LiveError::from)?,
+            );
+        }
 
-        let (mut files, mut notes) = (Vec::new(), Vec::new());
-        let variables = attachments::read(reader, point, VARIABLES).await?;
-        let variables = variables.map(|variables| {
-            let path = folder.join(VARIABLES);
-            files.push((path.clone(), variables));
-            path
-        });
+        let mut files = Vec::new();
+        let mut beside_disks = [None, None];
+        for (name, path) in [VARIABLES, TPM_FILE].into_iter().zip(&mut beside_disks) {
+            if let Some(file) = attachments::read(reader, point, name).await? {
+                files.push((path.insert(folder.join(name)).clone(), file));
+            }
+        }
+        let [variables, tpm_file] = beside_disks;
         let tpm = config.host.tpm(machine);
         for (version, name) in TPMS {
             if let Some(state) = attachments::read(reader, point, version).await? {
@@ -112,9 +126,14 @@ impl Anew {
             for folder in tpm.ancestors().take(2).collect::<Vec<_>>().into_iter().rev() {
                 make_folder(folder).map_err(LiveError::from)?;
             }
-        } else if domain.has_tpm {
-            notes.push(String::from(
-                "the machine's TPM begins empty, because the point does not have its state",
+        } else if domain.tpm.is_some() && tpm_file.is_none() {
+            let state = if tpm.exists() {
+                "keeps the state that this host has"
+            } else {
+                "begins empty"
+            };
+            notes.push(format!(
+                "the machine's TPM {state}, because the point does not have its state"
             ));
         }
         let definition = folder.join(DEFINITION);
@@ -136,6 +155,8 @@ impl Anew {
             folder: folder.to_owned(),
             files,
             variables,
+            tpm_file,
+            replaces,
             notes,
         })
     }
@@ -152,7 +173,8 @@ impl Anew {
         disks: BTreeMap<String, (PathBuf, &'static str)>,
         now: Option<&Moving>,
     ) -> Result<Vec<String>, LiveError> {
-        let emulator = self.before.at("devices/emulator").map(Element::text);
+        // ◆ Somebody may have started or saved the old machine while its disks were written.
+        check_room(&self.config, self.machine, &self.target.name, self.replaces).await?;
         let (mut definition, notes) = renew(
             &self.before,
             &Wishes {
@@ -162,13 +184,16 @@ impl Anew {
                 networks: &self.target.networks,
                 disks,
                 variables: self.variables.as_deref(),
-                has_emulator: emulator.is_some_and(|path| Path::new(&path).exists()),
+                tpm_file: self.tpm_file.as_deref(),
+                exists: |path| Path::new(path).exists(),
             },
         );
         if let Some(now) = now {
             now.stand(&mut definition);
         }
         self.notes.extend(notes);
+        // Now, because they may explain why libvirt refuses the machine.
+        self.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let file = self.folder.join(DEFINITION);
         self.files.push((file.clone(), definition.to_string().into_bytes()));
         let files = self.files;
@@ -191,9 +216,11 @@ impl Anew {
     }
 }
 
-/// Refuses a name or a UUID that another machine of this host has. The old machine itself may be replaced while it is off.
-async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, replaces: bool) -> Result<(), LiveError> {
+/// Refuses a name or a UUID that another machine of this host has. The old machine itself may be replaced while it is off and has no saved memory. Answers
+/// whether it is there.
+async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, replaces: bool) -> Result<bool, LiveError> {
     let hypervisor = config.hypervisor.as_ref();
+    let mut is_there = false;
     for other in hypervisor.machines().await? {
         let known = match hypervisor.domain(other).await {
             Ok(definition) => Domain::of(&definition)?,
@@ -207,8 +234,34 @@ async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, repl
         if !(is_itself && replaces && hypervisor.state(other).await? == State::Off) {
             return Err(LiveError::Taken(known.name));
         }
+        // ◆ It would resume on the restored disks, or on its old ones until its next power cycle.
+        if hypervisor.saved().await?.contains(&machine) {
+            return Err(LiveError::Saved(known.name));
+        }
+        is_there = true;
     }
-    Ok(())
+    Ok(is_there)
+}
+
+/// Warnings about what libvirt keeps of a machine that gets another definition.
+async fn old_state(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Vec<String>, HypervisorError> {
+    let mut checkpoints = hypervisor.checkpoints(machine).await?;
+    checkpoints.retain(|name| super::name::parse_bitmap(name).is_none());
+    let kept = [
+        ("snapshot", hypervisor.snapshots(machine).await?),
+        ("checkpoint", checkpoints),
+    ];
+    let warning = |(kind, names): (&str, Vec<String>)| {
+        format!(
+            "libvirt still lists {kind}s of the old machine ({}); `virsh {kind}-delete --metadata` removes those that do not fit the restored disks",
+            names.join(", ")
+        )
+    };
+    Ok(kept
+        .into_iter()
+        .filter(|(_, names)| !names.is_empty())
+        .map(warning)
+        .collect())
 }
 
 /// Makes a folder that QEMU and its helpers can pass, because they run as other users.

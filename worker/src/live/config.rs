@@ -7,6 +7,7 @@ use std::time::Duration;
 use tresor_vocabulary::ids::MachineId;
 
 use super::LiveError;
+use super::bitmaps::Bitmaps;
 use super::guard::client::Guards;
 use super::hypervisor::Hypervisor;
 
@@ -28,6 +29,10 @@ pub struct LiveConfig {
     pub scratch_free: u64,
     /// The longest that a job may run.
     pub job_max: Duration,
+    /// The longest that a guest agent may take to freeze; none: it depends on the guest's system.
+    pub freeze_max: Option<Duration>,
+    /// Where bitmaps are kept.
+    pub bitmaps: Bitmaps,
 }
 
 /// The same for one machine: who runs it is known.

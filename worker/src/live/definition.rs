@@ -3,11 +3,12 @@
 //! The new machine finds its disks where the restore put them, and can run beside the old one: nothing of the host belongs to both. What it lacks
 //! is told.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::ids::MachineId;
 
+use super::domain::{Domain, DomainError, controller, is_same_disk};
 use super::xml::{Element, Node};
 
 /// What a new machine is to be.
@@ -25,8 +26,10 @@ pub struct Wishes<'a> {
     pub disks: BTreeMap<String, (PathBuf, &'static str)>,
     /// The file with the variables of its firmware; none: it gets new ones.
     pub variables: Option<&'a Path>,
-    /// The program that ran the old machine is on this host, too.
-    pub has_emulator: bool,
+    /// The file with the state of its TPM, if that keeps it in one file.
+    pub tpm_file: Option<&'a Path>,
+    /// Whether this host has a file.
+    pub exists: fn(&str) -> bool,
 }
 
 /// Parts of a network card that the guest sees. All others belong to the host's end of it.
@@ -34,6 +37,82 @@ const CARD: [&str; 7] = ["mac", "model", "address", "alias", "boot", "mtu", "rom
 
 /// How a disk's image was found and read. The restore writes what the guest saw, so there are no layers and no encryption below it.
 const IMAGE: [&str; 5] = ["source", "backingStore", "mirror", "auth", "encryption"];
+
+/// Files that the host gives to a machine when it starts.
+const BOOT_FILES: [&str; 5] = ["os/loader", "os/kernel", "os/initrd", "os/dtb", "os/acpi/table"];
+
+/// Attributes by which a device names something of its host.
+const OF_HOST: [&str; 7] = ["path", "file", "dir", "dev", "evdev", "socket", "service"];
+
+/// The stored definition with the disks that the machine ran with, because the point has those. Also answers what else the two definitions differ in.
+///
+/// # Errors
+/// When one of them is no definition.
+pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<String>), DomainError> {
+    let (kept, ran) = (Domain::of(stored)?, Domain::of(running)?);
+    let (mut domain, mut notes) = (stored.clone(), Vec::new());
+    let (Some(devices), Some(had)) = (domain.child_mut("devices"), running.child("devices")) else {
+        return Ok((domain, notes));
+    };
+    for (element, disk) in had.children("disk").zip(&ran.disks) {
+        let other = kept.disk(&disk.target);
+        if super::plan::left_out(disk).is_some() && other.is_some()
+            || other.is_some_and(|other| is_same_disk(other, disk))
+        {
+            continue;
+        }
+        if let Some(image) = other.and_then(|other| other.image.as_ref()) {
+            let target = &disk.target;
+            notes.push(format!("disk {target} is the one that the machine ran with; the point does not have {image}, which was to take its place"));
+        }
+        devices
+            .nodes
+            .retain(|node| !matches!(node, Node::Element(old) if old.name == "disk" && target(old) == disk.target));
+        // A PCI address may be taken in the stored definition, so libvirt chooses one.
+        let unplaced = |device: &Element| {
+            let mut device = device.clone();
+            let is_drive = device
+                .child("address")
+                .is_some_and(|address| address.attribute("type") == Some("drive"));
+            device.drop_children(if is_drive { &["alias"] } else { &["alias", "address"] });
+            device.drop_children(&["boot"]);
+            Node::Element(device)
+        };
+        if controller(element, devices).is_none() {
+            devices.nodes.extend(controller(element, had).map(unplaced));
+        }
+        devices.nodes.push(unplaced(element));
+    }
+    let kinds: BTreeSet<&str> = had.elements().map(|device| device.name.as_str()).collect();
+    for kind in kinds {
+        let lacking = had
+            .children(kind)
+            .count()
+            .saturating_sub(devices.children(kind).count());
+        if lacking > 0 {
+            notes.push(format!(
+                "the machine lacks {lacking} <{kind}> that the old one had only while it ran"
+            ));
+        }
+    }
+    Ok((domain, notes))
+}
+
+fn target(disk: &Element) -> &str {
+    let target = disk.child("target").and_then(|target| target.attribute("dev"));
+    target.unwrap_or_default()
+}
+
+/// The first thing of the host that a device names.
+fn of_host(device: &Element) -> Option<String> {
+    let named = OF_HOST
+        .iter()
+        .find_map(|name| device.attribute(name))
+        .map(str::to_owned);
+    let named = named.or_else(|| (device.name == "path").then(|| device.text()));
+    // A target is the guest's side.
+    named.or_else(|| device.elements().filter(|part| part.name != "target").find_map(of_host))
+}
 
 /// The new definition, and what a person has to know about the machine.
 pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
@@ -65,6 +144,26 @@ pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
         }
         nvram.nodes = path.into_iter().map(Node::Text).collect();
     }
+    for file in BOOT_FILES.iter().filter_map(|path| domain.at(path)).map(Element::text) {
+        if !file.is_empty() && !(wishes.exists)(&file) {
+            notes.push(format!(
+                "the machine needs {file}, which is neither in the point nor on this host"
+            ));
+        }
+    }
+    // Nobody knows what these options open on the host: an image, a tap device, a port. The prefix of their namespace is free.
+    let is_options = |element: &Element| element.name.ends_with(":commandline");
+    if let Some(options) = before.elements().find(|element| is_options(element)) {
+        let words: Vec<&str> = options.elements().filter_map(|word| word.attribute("value")).collect();
+        let words = words.join(" ");
+        notes.push(match wishes.same_identity {
+            true => format!("the point has nothing of what these options of QEMU name: {words}"),
+            false => format!("the machine does not have the old one's own options of QEMU: {words}"),
+        });
+        domain
+            .nodes
+            .retain(|node| wishes.same_identity || !matches!(node, Node::Element(element) if is_options(element)));
+    }
     if let Some(devices) = domain.child_mut("devices") {
         devices.nodes.retain_mut(|node| match node {
             Node::Element(device) => keeps(device, wishes, &mut notes),
@@ -89,25 +188,31 @@ fn say(of: &mut Element, name: &str, text: &str) {
 /// Changes a device for the new machine; false: the machine does not have it.
 fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> bool {
     match device.name.as_str() {
-        "emulator" => return wishes.has_emulator,
+        "emulator" => return (wishes.exists)(&device.text()),
         "disk" => return keeps_disk(device, wishes, notes),
         "interface" => change_card(device, wishes, notes),
-        // Its state is where libvirt looks for it by the UUID.
-        "tpm" => device
-            .children_mut("backend")
-            .for_each(|backend| backend.drop_children(&["source"])),
-        _ if wishes.same_identity => {}
-        "hostdev" | "filesystem" => {
-            let kind = device.attribute("type").unwrap_or("mount");
-            notes.push(format!(
-                "the machine does not have a {} of the old one (type {kind})",
-                match device.name.as_str() {
-                    "hostdev" => "host device",
-                    _ => "folder of the host",
+        "tpm" if device.at("backend").and_then(|backend| backend.attribute("type")) == Some("emulator") => {
+            for backend in device.children_mut("backend") {
+                // Without a source, its state is where libvirt looks for it by the UUID.
+                backend.drop_children(&["source"]);
+                let source = |file: &Path| {
+                    Element::new("source")
+                        .with("type", "file")
+                        .with("path", file.to_string_lossy())
+                };
+                backend.nodes.extend(wishes.tpm_file.map(source).map(Node::Element));
+                if backend.child("encryption").is_some() {
+                    notes.push(String::from(
+                        "the machine's TPM needs the libvirt secret of the old one, which is not in the point",
+                    ));
                 }
-            ));
-            return false;
+            }
         }
+        "memory" if wishes.same_identity => notes.extend(
+            of_host(device)
+                .map(|file| format!("the persistent memory in {file} is not in the point, and stays as it is")),
+        ),
+        _ if wishes.same_identity => {}
         "graphics" => {
             device
                 .attributes
@@ -125,18 +230,40 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
             // libvirt itself makes the socket of such a channel, as the guest agent has one.
             let gets_socket = device.name == "channel" && device.attribute("type") == Some("unix");
             if !gets_socket && device.child("source").is_some() {
+                // A console repeats its serial port.
+                if let Some(end) =
+                    of_host(device).filter(|_| device.name != "console" && device.attribute("type") != Some("pty"))
+                {
+                    notes.push(format!(
+                        "a <{}> of the machine leads to a new terminal, and not to {end}",
+                        device.name
+                    ));
+                }
                 device.set("type", "pty");
             }
             device.drop_children(&["source", "protocol", "log"]);
         }
-        _ => {}
+        // ◆ Also kinds that we do not know: no two machines may share what a device has on the host.
+        kind => {
+            let shared = of_host(device);
+            if shared.is_some() || matches!(kind, "hostdev" | "filesystem" | "shmem" | "lease") {
+                let what = shared.or_else(|| device.attribute("type").or(device.attribute("name")).map(str::to_owned));
+                notes.push(format!(
+                    "the machine does not have the old one's <{kind}> ({})",
+                    what.unwrap_or_default()
+                ));
+                return false;
+            }
+        }
     }
     true
 }
 
 fn keeps_disk(disk: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> bool {
-    let target = disk.child("target").and_then(|target| target.attribute("dev"));
-    let target = target.unwrap_or_default().to_owned();
+    let target = target(disk).to_owned();
+    let had_medium = disk.child("source").is_some_and(|source| {
+        source.attribute("name").is_some() || source.attribute("volume").is_some() || of_host(source).is_some()
+    });
     let is_drive = matches!(disk.attribute("device"), Some("cdrom" | "floppy"));
     disk.drop_children(&IMAGE);
     disk.set("type", "file");
@@ -148,13 +275,19 @@ fn keeps_disk(disk: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) 
             }
             if let Some(driver) = disk.child_mut("driver") {
                 driver.set("type", *format);
+                if *format != "qcow2" {
+                    driver.drop_children(&["metadata_cache"]);
+                }
             }
             let source = Element::new("source").with("file", image.to_string_lossy());
             disk.nodes.push(Node::Element(source));
             true
         }
-        // It is empty now.
-        None if is_drive => true,
+        None if is_drive => {
+            notes
+                .extend(had_medium.then(|| format!("drive {target} is empty, because its medium is not in the point")));
+            true
+        }
         None => {
             notes.push(format!(
                 "the machine does not have disk {target}, which is not in the point"
@@ -166,7 +299,27 @@ fn keeps_disk(disk: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) 
 
 fn change_card(card: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) {
     if !wishes.same_identity {
-        card.drop_children(&["mac", "target"]);
+        if card.child("portForward").is_some() {
+            notes.push(String::from(
+                "a network card does not get the ports of the host that were forwarded to the old one",
+            ));
+        }
+        card.drop_children(&["mac", "target", "portForward"]);
+        if card.attribute("type") == Some("ethernet") {
+            card.drop_children(&["source", "script", "downscript"]);
+        }
+        for backend in card.children_mut("backend") {
+            backend.attributes.retain(|(name, _)| name != "logFile");
+        }
+        // These name one port of a switch. libvirt makes new ones.
+        for parameters in card
+            .children_mut("virtualport")
+            .flat_map(|port| port.children_mut("parameters"))
+        {
+            parameters
+                .attributes
+                .retain(|(name, _)| !matches!(name.as_str(), "interfaceid" | "instanceid"));
+        }
     }
     let network = card.child("source").and_then(|source| {
         let mut kinds = ["network", "bridge", "dev"].into_iter();
@@ -198,7 +351,6 @@ fn change_card(card: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>)
 mod tests {
     #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
     use super::*;
-    use crate::live::domain::Domain;
     use crate::live::domain::tests::RUNNING;
 
     const NEW: MachineId = MachineId([0x11; 16]);
@@ -212,12 +364,13 @@ mod tests {
             networks,
             disks: ["vda", "vdb", "vdc"].map(image).into(),
             variables: Some(Path::new("/new/nvram")),
-            has_emulator: true,
+            tpm_file: None,
+            exists: |_| true,
         }
     }
 
     fn devices(inside: &str) -> Element {
-        let text = format!("<domain><name>web</name><uuid>u</uuid><devices>{inside}</devices></domain>");
+        let text = format!("<domain><name>web</name><uuid>{NEW}</uuid><devices>{inside}</devices></domain>");
         Element::parse(&text).unwrap()
     }
 
@@ -291,11 +444,14 @@ mod tests {
 <channel type='unix'><source mode='bind' path='/run/agent'/><target type='virtio' name='org.qemu.guest_agent.0'/></channel>
 <serial type='pty'><log file='/var/log/old'/><target port='1'/></serial><vsock model='virtio'><cid auto='no' address='33'/></vsock>
 <graphics type='vnc' socket='/run/vnc'><listen type='socket' socket='/run/vnc'/></graphics>
-<hostdev mode='subsystem' type='pci'/><filesystem type='mount'><source dir='/srv'/></filesystem>",
+<hostdev mode='subsystem' type='pci'/><filesystem type='mount'><source dir='/srv'/></filesystem>
+<memory model='nvdimm' access='shared'><source><path>/pmem</path></source></memory><shmem name='common'/>
+<memory model='dimm'><source><nodemask>0</nodemask></source></memory><rng><backend model='random'>/dev/urandom</backend></rng>
+<tpm><backend type='passthrough'><device path='/dev/tpm0'/></backend></tpm><future><source socket='/run/future'/></future>",
         );
         let networks = BTreeMap::new();
         let wishes = Wishes {
-            has_emulator: false,
+            exists: |_| false,
             ..wishes(&networks)
         };
         let (new, notes) = renew(&old, &wishes);
@@ -311,16 +467,111 @@ mod tests {
             "/run/vnc",
             "hostdev",
             "/srv",
+            "/pmem",
+            "common",
+            "/dev/tpm0",
+            "future",
         ] {
             assert!(!text.contains(gone), "{gone} in {text}");
         }
-        assert!(text.contains("org.qemu.guest_agent.0"));
-        assert_eq!(notes.len(), 2, "{notes:?}");
+        for kept in ["org.qemu.guest_agent.0", "'dimm'", "/dev/urandom"] {
+            assert!(text.contains(kept), "no {kept} in {text}");
+        }
+        assert_eq!(notes.len(), 7, "{notes:?}");
         let same = Wishes {
             same_identity: true,
             ..wishes
         };
         assert!(renew(&old, &same).0.to_string().contains("5901"));
+    }
+
+    #[test]
+    fn a_machine_gets_no_switch_port_and_no_qemu_options_of_the_old_one() {
+        let mut old = devices(
+            "<interface type='bridge'><source bridge='br9'/><virtualport type='openvswitch'><parameters interfaceid='77' profileid='p'/></virtualport></interface>",
+        );
+        let card = Element::new("qemu:arg").with("value", "tap,ifname=tap9");
+        old = old.holding(Element::new("qemu:commandline").holding(card));
+        let networks = BTreeMap::from([(String::from("br9"), String::from("br9"))]);
+        for same_identity in [false, true] {
+            let (new, notes) = renew(
+                &old,
+                &Wishes {
+                    same_identity,
+                    ..wishes(&networks)
+                },
+            );
+            let text = new.to_string();
+            assert!(text.contains("profileid='p'"), "{text}");
+            assert_eq!(
+                ["interfaceid", "tap9"].map(|shared| text.contains(shared)),
+                [same_identity; 2]
+            );
+            assert!(notes.len() == 1 && notes[0].ends_with("tap,ifname=tap9"), "{notes:?}");
+        }
+    }
+
+    #[test]
+    fn a_medium_or_a_kernel_that_is_missing_gets_a_warning_and_a_tpm_finds_its_file() {
+        let old = devices(
+            "<disk device='cdrom'><source file='/a.iso'/><target dev='sda'/></disk><disk device='cdrom'><target dev='sdb'/></disk>
+<tpm><backend type='emulator'><source type='file' path='/old/tpm'/></backend></tpm>",
+        );
+        let old = old.holding(Element::new("os").holding(Element::new("kernel").saying("/boot/k")));
+        let networks = BTreeMap::new();
+        let wishes = Wishes {
+            exists: |_| false,
+            tpm_file: Some(Path::new("/new/tpm.state")),
+            ..wishes(&networks)
+        };
+        let (new, notes) = renew(&old, &wishes);
+        assert!(
+            notes.len() == 2 && notes[0].contains("/boot/k") && notes[1].contains("sda is empty"),
+            "{notes:?}"
+        );
+        assert_eq!(
+            Domain::of(&new).unwrap().tpm,
+            Some(crate::live::domain::TpmState::File("/new/tpm.state".into()))
+        );
+    }
+
+    #[test]
+    fn a_machine_gets_the_disks_that_it_ran_with_and_hears_of_other_hot_plugged_devices() {
+        let disk = |target: &str, image: &str, more: &str| {
+            format!("<disk type='file'><source file='{image}'/><target dev='{target}' bus='scsi'/>{more}</disk>")
+        };
+        let stored = devices(&[disk("sda", "/a", "<serial>stored</serial>"), disk("sdb", "/next", "")].concat());
+        let running = [
+            &disk("sda", "/a", "<serial>running</serial>"),
+            &disk("sdb", "/b", ""),
+            &disk(
+                "sdc",
+                "/c",
+                "<address type='drive' controller='1'/><alias name='scsi1'/>",
+            ),
+            "<controller type='scsi' index='1' model='virtio-scsi'><address type='pci' slot='9'/></controller><interface/>",
+        ];
+        let (merged, notes) = as_it_ran(&stored, &devices(&running.concat())).unwrap();
+        let images: Vec<_> = Domain::of(&merged)
+            .unwrap()
+            .disks
+            .into_iter()
+            .filter_map(|disk| disk.image)
+            .collect();
+        assert_eq!(images, ["/a", "/b", "/c"]);
+        let text = merged.to_string();
+        assert!(
+            text.contains("stored")
+                && text.contains("virtio-scsi")
+                && !text.contains("slot")
+                && !text.contains("alias"),
+            "{text}"
+        );
+        assert!(
+            notes.len() == 2 && notes[0].contains("/next") && notes[1].contains("1 <interface>"),
+            "{notes:?}"
+        );
+        assert_eq!(as_it_ran(&stored, &stored).unwrap(), (stored, Vec::new()));
     }
 
     #[test]

@@ -12,8 +12,9 @@ use tresor_vocabulary::ids::MachineId;
 use super::domain::Domain;
 use super::hypervisor::{Hypervisor, HypervisorError, State};
 use super::plan::left_out;
+use super::traces::{self, Cleanup, Which};
 use super::xml::Element;
-use super::{janitor, name};
+use super::{Bitmaps, bitmaps, janitor, name};
 use crate::agent::port::machine::SeenMachine;
 use crate::agent::port::{CallError, Coordinator, Life};
 use crate::metrics::Metrics;
@@ -23,27 +24,33 @@ const EVERY: Duration = Duration::from_secs(30);
 /// On a host with many machines, the pause is so many times as long as the look.
 const REST: u32 = 20;
 
+/// The bitmaps in the images of a running machine, with the number of its run. Without a taint, only the next run can have others.
+type InImages = Option<(Option<u32>, Vec<String>)>;
+
 /// Reports for one life, until it is not the worker's last any more.
 pub(crate) async fn report(
-    hypervisor: Arc<dyn Hypervisor>,
+    (hypervisor, bitmaps): (Arc<dyn Hypervisor>, Bitmaps),
     coordinator: Arc<dyn Coordinator>,
     life: Life,
     metrics: Arc<Metrics>,
 ) {
     let hypervisor = hypervisor.as_ref();
-    let mut known = BTreeMap::new();
+    let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
     loop {
         let begun = Instant::now();
-        match look(hypervisor, &mut known).await {
+        match look(hypervisor, bitmaps, &mut known, &mut in_images).await {
             Ok(()) => {
                 metrics.machines.seen.set(known.values().map(|seen| word(&seen.state)));
                 let machines: Vec<SeenMachine> = known.values().cloned().collect();
                 match coordinator.report_machines(life, &machines).await {
                     Ok(useless) => {
                         for (machine, item) in useless {
-                            // That of a machine which is off goes when it runs again.
+                            in_images.remove(&machine);
                             if known.get(&machine).is_some_and(|seen| seen.state != State::Off) {
-                                janitor::tidy(hypervisor, machine, item, None).await;
+                                traces::tidy(hypervisor, bitmaps, machine, Which::OfItem(item, None)).await;
+                            } else {
+                                // The service may not write to images. Their bitmaps go when the machine runs again.
+                                let _ = Cleanup::default().checkpoints(hypervisor, machine).await;
                             }
                         }
                     }
@@ -70,12 +77,15 @@ fn word(state: &State) -> &'static str {
 /// Looks at all machines. One that does not answer is as it was: it is not gone.
 async fn look(
     hypervisor: &dyn Hypervisor,
+    bitmaps: Bitmaps,
     known: &mut BTreeMap<MachineId, SeenMachine>,
+    in_images: &mut BTreeMap<MachineId, InImages>,
 ) -> Result<(), HypervisorError> {
     let machines = hypervisor.machines().await?;
     known.retain(|machine, _| machines.contains(machine));
+    in_images.retain(|machine, _| machines.contains(machine));
     for machine in machines {
-        match see(hypervisor, machine).await {
+        match see(hypervisor, bitmaps, machine, in_images.entry(machine).or_default()).await {
             Ok(seen) => {
                 if seen.state != State::Off {
                     janitor::sweep(hypervisor, machine).await;
@@ -91,21 +101,35 @@ async fn look(
     Ok(())
 }
 
-pub(super) async fn see(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<SeenMachine, HypervisorError> {
+pub(super) async fn see(
+    hypervisor: &dyn Hypervisor,
+    bitmaps: Bitmaps,
+    machine: MachineId,
+    in_images: &mut InImages,
+) -> Result<SeenMachine, HypervisorError> {
     let definition = hypervisor.domain(machine).await?;
     let domain = Domain::of(&definition).map_err(|source| HypervisorError::Unreadable {
         doing: "read the machine's definition",
         source,
     })?;
     let state = hypervisor.state(machine).await?;
-    let sizes = match hypervisor.sizes(machine).await {
-        // libvirt then looks into all images. One that is missing, such as an old CD's, must not hide the machine from rules.
-        Err(HypervisorError::Refused { .. }) if state == State::Off => BTreeMap::new(),
-        sizes => sizes?,
-    };
+    // A missing size or bitmap must not hide the machine from rules.
+    let sizes = hypervisor.sizes(machine).await.unwrap_or_default();
     let disks = || domain.disks.iter().filter(|disk| left_out(disk).is_none());
-    let checkpoints = hypervisor.checkpoints(machine).await?;
-    let marks = checkpoints.iter().filter_map(|name| name::parse_checkpoint(name));
+    let mut marks = hypervisor.checkpoints(machine).await.unwrap_or_default();
+    if state == State::Off {
+        *in_images = None;
+    } else if bitmaps != Bitmaps::Off && hypervisor.is_tainted(machine).await.unwrap_or(false) {
+        let nodes = bitmaps::nodes(hypervisor, machine).await.unwrap_or_default();
+        marks.extend(nodes.bitmaps().map(|(_, name, _)| name.to_owned()));
+    } else {
+        // Asking QEMU would taint machines that nobody backs up.
+        if in_images.as_ref().is_none_or(|(run, _)| *run != domain.number) {
+            *in_images = Some((domain.number, traces::in_images(&domain).await));
+        }
+        marks.extend(in_images.iter().flat_map(|(_, names)| names.clone()));
+    }
+    let marks = marks.iter().filter_map(|name| name::parse_bitmap(name));
     Ok(SeenMachine {
         machine,
         state,

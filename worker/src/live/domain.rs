@@ -41,7 +41,7 @@ pub enum Medium {
 /// What a guest notices if a write of it cannot be done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failing {
-    /// It pauses, and writes again when it goes on.
+    /// It pauses if space is short, and writes again when it goes on. Other errors reach it, unless its policy is `stop`.
     Pauses,
     /// It gets an error.
     IsTold,
@@ -60,8 +60,24 @@ pub struct DomainDisk {
     pub format: String,
     /// Its image: a path, or what names it on a server. None: the drive is empty.
     pub image: Option<String>,
-    /// The images below, the nearest first. Only the definition of a running machine has them.
+    /// The images below, the nearest first. The definition of a machine that is off may leave them to the image's header.
     pub below: Vec<String>,
+    /// The format of each of those.
+    pub formats_below: Vec<String>,
+    /// The definition says that nothing is below the last of them.
+    pub is_chain_closed: bool,
+    /// Of a running machine: how the names of QEMU's block nodes begin, for its image and for those below.
+    pub nodes: Vec<String>,
+    /// Its image is a regular file that the definition names by its path.
+    pub is_file: bool,
+    /// QEMU decrypts one of its images.
+    pub is_encrypted: bool,
+    /// The guest sees only a slice of one of its images.
+    pub is_sliced: bool,
+    /// It or its controller has an I/O thread.
+    pub has_io_thread: bool,
+    /// Bytes of a logical sector, if the definition names them.
+    pub sector_size: Option<u32>,
     /// The guest cannot write to it.
     pub is_read_only: bool,
     /// Other machines write to it, too.
@@ -87,8 +103,21 @@ pub struct Domain {
     pub has_agent: bool,
     /// The file with the variables of its firmware.
     pub variables: Option<PathBuf>,
-    /// It has an emulated TPM.
-    pub has_tpm: bool,
+    /// Where its emulated TPM keeps its state; none: it has none.
+    pub tpm: Option<TpmState>,
+    /// Files of the host that the guest uses as persistent memory.
+    pub persistent_memory: Vec<String>,
+}
+
+/// Where an emulated TPM keeps its state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TpmState {
+    /// In libvirt's folder for the machine.
+    Usual,
+    /// In this folder.
+    Folder(PathBuf),
+    /// In this file or device, which has another format than the files in a folder.
+    File(PathBuf),
 }
 
 impl Domain {
@@ -105,26 +134,25 @@ impl Domain {
         }
         let text = |name| domain.child(name).map(Element::text).filter(|text| !text.is_empty());
         let machine = text("uuid").and_then(|uuid| uuid.parse().ok());
-        let devices = domain.child("devices");
-        let disks = devices.iter().flat_map(|devices| devices.children("disk"));
+        let none = Element::default();
+        let devices = domain.child("devices").unwrap_or(&none);
+        let disks = devices.children("disk").map(|found| disk(found, devices));
+        let memory = devices.children("memory").filter_map(|memory| memory.at("source/path"));
         let agent = |channel: &Element| {
             channel.child("target").is_some_and(|target| {
                 let is_gone = target.attribute("state") == Some("disconnected");
                 target.attribute("name") == Some("org.qemu.guest_agent.0") && !is_gone
             })
         };
-        let is_emulated = |tpm: &Element| {
-            let backend = tpm.child("backend").and_then(|backend| backend.attribute("type"));
-            backend == Some("emulator")
-        };
         Ok(Self {
             machine: machine.ok_or(lacks("uuid"))?,
             name: text("name").ok_or(lacks("name"))?,
             number: domain.attribute("id").and_then(|id| id.parse().ok()),
-            disks: disks.map(disk).collect::<Result<_, _>>()?,
-            has_agent: devices.is_some_and(|devices| devices.children("channel").any(agent)),
+            disks: disks.collect::<Result<_, _>>()?,
+            has_agent: devices.children("channel").any(agent),
             variables: variables(domain),
-            has_tpm: devices.is_some_and(|devices| devices.children("tpm").any(is_emulated)),
+            tpm: devices.children("tpm").find_map(tpm),
+            persistent_memory: memory.map(Element::text).collect(),
         })
     }
 
@@ -143,7 +171,7 @@ impl Domain {
 
 /// Whether two definitions of one target mean one disk: the same image, or one that was put above or taken off it since.
 ///
-/// ◆ Bitmaps of one checkpoint have one name on all disks of a machine. Where disks have changed places since the parent point, each of them has a good
+/// ◆ The bitmaps of one point have one name on all disks of a machine. Where disks have changed places since the parent point, each of them has a good
 /// bitmap, of the other disk's changes. A template that both stand on makes them no one disk, so only the upper images count.
 pub fn is_same_disk(before: &DomainDisk, now: &DomainDisk) -> bool {
     let (Some(old), Some(new)) = (&before.image, &now.image) else {
@@ -152,16 +180,15 @@ pub fn is_same_disk(before: &DomainDisk, now: &DomainDisk) -> bool {
     old == new || now.below.contains(old) || before.below.contains(new)
 }
 
-fn disk(disk: &Element) -> Result<DomainDisk, DomainError> {
+fn disk(disk: &Element, devices: &Element) -> Result<DomainDisk, DomainError> {
     let target = disk.child("target").and_then(|target| target.attribute("dev"));
-    let mut below = Vec::new();
-    let mut next = disk.child("backingStore");
-    while let Some(layer) = next.filter(|_| below.len() < CHAIN_MAX) {
-        // The last layer of a chain is an empty element.
-        let Some(image) = image(layer) else { break };
-        below.push(image);
-        next = layer.child("backingStore");
-    }
+    let layers = std::iter::successors(Some(disk), |layer| layer.child("backingStore"));
+    let layers: Vec<&Element> = layers.take(CHAIN_MAX).collect();
+    // The last layer of a closed chain is an empty element.
+    let below = || layers[1..].iter().map_while(|layer| Some((*layer, image(layer)?)));
+    let has = |path| layers.iter().any(|layer| layer.at(path).is_some());
+    let format = |layer: &Element| Some(layer.child("format")?.attribute("type")?.to_owned());
+    let sector_size = disk.child("blockio").and_then(|io| io.attribute("logical_block_size"));
     Ok(DomainDisk {
         target: target.ok_or(DomainError::Lacks { what: "disk target" })?.to_owned(),
         medium: match (disk.attribute("type"), disk.attribute("device")) {
@@ -176,7 +203,15 @@ fn disk(disk: &Element) -> Result<DomainDisk, DomainError> {
             .unwrap_or_default()
             .to_owned(),
         image: image(disk),
-        below,
+        below: below().map(|(_, image)| image).collect(),
+        formats_below: below().map(|(layer, _)| format(layer).unwrap_or_default()).collect(),
+        is_chain_closed: below().count() + 1 < layers.len(),
+        nodes: layers.iter().map_while(|layer| node(layer)).collect(),
+        is_file: disk.attribute("type") == Some("file"),
+        is_encrypted: has("encryption") || has("source/encryption"),
+        is_sliced: has("source/slices"),
+        has_io_thread: has_io_thread(disk) || controller(disk, devices).is_some_and(has_io_thread),
+        sector_size: sector_size.and_then(|size| size.parse().ok()),
         is_read_only: disk.child("readonly").is_some(),
         is_shared: disk.child("shareable").is_some(),
         is_transient: disk.child("transient").is_some(),
@@ -185,6 +220,39 @@ fn disk(disk: &Element) -> Result<DomainDisk, DomainError> {
             Some("report") => Failing::IsTold,
             _ => Failing::Pauses,
         },
+    })
+}
+
+/// How the names of a layer's block nodes begin. libvirt derives them from the layer's index, and `bare` writes them out.
+fn node(layer: &Element) -> Option<String> {
+    let said = |name| layer.attribute(name).or_else(|| layer.child("source")?.attribute(name));
+    let indexed = said("index").map(|index| format!("libvirt-{index}"));
+    indexed.or_else(|| said("node").map(str::to_owned))
+}
+
+/// The controller of a SCSI disk.
+pub(super) fn controller<'a>(disk: &Element, devices: &'a Element) -> Option<&'a Element> {
+    let bus = disk.child("target")?.attribute("bus").filter(|bus| *bus == "scsi");
+    let index = disk
+        .child("address")
+        .and_then(|address| address.attribute("controller"));
+    let mut controllers = devices.children("controller");
+    controllers.find(|found| bus.is_some() && found.attribute("type") == bus && found.attribute("index") == index)
+}
+
+fn has_io_thread(device: &Element) -> bool {
+    let driver = device.child("driver");
+    driver.is_some_and(|driver| driver.attribute("iothread").is_some() || driver.child("iothreads").is_some())
+}
+
+fn tpm(tpm: &Element) -> Option<TpmState> {
+    let backend = tpm.child("backend");
+    let backend = backend.filter(|backend| backend.attribute("type") == Some("emulator"))?;
+    let said = |name| backend.child("source")?.attribute(name);
+    Some(match (said("type"), said("path")) {
+        (Some("file"), Some(path)) => TpmState::File(path.into()),
+        (_, Some(path)) => TpmState::Folder(path.into()),
+        (_, None) => TpmState::Usual,
     })
 }
 
@@ -274,7 +342,9 @@ pub(super) mod tests {
         assert_eq!(domain.disks[0].below, ["/vm/web.qcow2", "/vm/template.qcow2"]);
         assert!(domain.disks[3].is_shared && domain.disks[4].is_read_only);
         assert_eq!(domain.disks[4].medium, Medium::Removable);
-        assert!(domain.has_agent && domain.has_tpm);
+        assert_eq!(domain.disks[0].nodes, ["libvirt-3", "libvirt-2", "libvirt-1"]);
+        assert!(domain.disks[0].is_chain_closed && !domain.disks[1].is_chain_closed);
+        assert!(domain.has_agent && domain.tpm == Some(TpmState::Usual));
         let silent = RUNNING.replace("state='connected'", "state='disconnected'");
         assert!(!Domain::parse(&silent).unwrap().has_agent);
         let variables = domain.variables.unwrap();
@@ -283,7 +353,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_disk_without_a_file_is_no_empty_drive_and_one_of_another_program_is_told() {
-        let disk = |text: &str| disk(&Element::parse(text).unwrap()).unwrap();
+        let disk = |text: &str| disk(&Element::parse(text).unwrap(), &Element::default()).unwrap();
         let nvme = disk(
             "<disk type='nvme' device='disk'><driver name='qemu' type='raw'/><target dev='vda'/>
 <source type='pci' namespace='1'><address domain='0x0000' bus='0x01' slot='0x00' function='0x0'/></source></disk>",
@@ -309,10 +379,32 @@ pub(super) mod tests {
         ] {
             let text = format!("<disk type='file'><driver name='qemu' {policy}/><target dev='vda'/></disk>");
             assert_eq!(
-                disk(&Element::parse(&text).unwrap()).unwrap().failing,
+                disk(&Element::parse(&text).unwrap(), &Element::default())
+                    .unwrap()
+                    .failing,
                 failing,
                 "{policy}"
             );
+        }
+    }
+
+    #[test]
+    fn an_io_thread_is_found_on_a_disk_and_on_its_controller() {
+        let scsi = |index: u32| format!("<target dev='sda' bus='scsi'/><address type='drive' controller='{index}'/>");
+        for (inside, has) in [
+            (
+                String::from("<target dev='vda' bus='virtio'/><driver iothread='1'/>"),
+                true,
+            ),
+            (String::from("<target dev='vda'/><driver><iothreads/></driver>"), true),
+            (String::from("<target dev='vda' bus='virtio'/><driver/>"), false),
+            (scsi(0), false),
+            (scsi(1), true),
+        ] {
+            let controllers = "<controller type='scsi' index='0'/>
+<controller type='scsi' index='1'><driver iothread='1'/></controller>";
+            let text = RUNNING.replace("<devices>", &format!("<devices><disk>{inside}</disk>{controllers}"));
+            assert_eq!(Domain::parse(&text).unwrap().disks[0].has_io_thread, has, "{inside}");
         }
     }
 

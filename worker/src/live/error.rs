@@ -8,7 +8,6 @@ use tresor_vocabulary::ids::PointId;
 
 use super::domain::DomainError;
 use super::hypervisor::HypervisorError;
-use super::plan::Marks;
 use super::room::{End, TooLittleRoom};
 use crate::sink::SinkError;
 use crate::source::SourceError;
@@ -54,13 +53,13 @@ pub enum LiveError {
     /// The job did not begin.
     #[error("the backup did not begin: {0}")]
     NotBegun(String),
-    /// The same, perhaps because some images cannot record changes.
-    #[error("the backup did not begin with new records of changes: {why}")]
-    NoRecords {
-        /// What libvirt said.
-        why: String,
-        /// What to try next.
-        marks: Marks,
+    /// QEMU may abort at the end of the backup.
+    #[error("disk {disk} has an I/O thread, and a backup of such a disk can crash QEMU {version}")]
+    IoThread {
+        /// Its target.
+        disk: String,
+        /// Of the QEMU that runs.
+        version: String,
     },
     /// A disk of the job cannot be read.
     #[error("could not read disk {disk} of the machine")]
@@ -73,9 +72,14 @@ pub enum LiveError {
     /// The job ended before everything was read.
     #[error("the backup ended early: {0}")]
     Ended(End),
-    /// An image that is no file of this host.
-    #[error("disk {0} is on a server, and can be read only while the machine runs")]
-    Remote(String),
+    /// Only QEMU can show a disk as the guest sees it.
+    #[error("disk {disk} can be read only while the machine runs: {why}")]
+    OnlyRunning {
+        /// Its target.
+        disk: String,
+        /// Why.
+        why: String,
+    },
     /// What was read of a machine that was off is of no one moment.
     #[error("the machine was started while its disks were read")]
     Started,
@@ -91,6 +95,9 @@ pub enum LiveError {
     /// Another machine is in the way of a new one.
     #[error("this host already has machine {0}")]
     Taken(String),
+    /// A machine would resume with memory that does not fit its restored disks.
+    #[error("machine {0} has saved memory, which would corrupt the restored disks at its next start")]
+    Saved(String),
     /// A file of a new machine cannot be written.
     #[error(transparent)]
     File(#[from] SinkError),
@@ -149,7 +156,9 @@ impl LiveError {
             | Self::Unable
             | Self::Domain(_)
             | Self::LongPath(_)
-            | Self::Remote(_)
+            | Self::OnlyRunning { .. }
+            | Self::IoThread { .. }
+            | Self::Saved(_)
             | Self::NoDisks(_)
             | Self::Lossy(_)
             | Self::NoDefinition(_)
@@ -172,7 +181,6 @@ impl LiveError {
             | Self::Guard(_)
             | Self::Hook(_)
             | Self::NotBegun(_)
-            | Self::NoRecords { .. }
             | Self::Ended(_)
             | Self::Started
             | Self::Unstarted { .. }
@@ -188,6 +196,11 @@ impl LiveError {
         let hint = match self {
             Self::Undefined { file, .. } => {
                 return Some(format!("correct {0}, then run `virsh define {0}`", file.display()));
+            }
+            Self::Saved(name) => {
+                return Some(format!(
+                    "drop the memory with `virsh managedsave-remove {name}`, or start the machine and shut it down"
+                ));
             }
             Self::Off => Some("set `uri` in [machines] of this worker's configuration"),
             Self::Hypervisor(error) => error.hint(),
@@ -215,10 +228,18 @@ impl LiveError {
             Self::Room(_) => Some("free space there, or set `scratch` in [machines] to another folder"),
             Self::Scratch { .. } => Some("let the worker's user enter the folder"),
             Self::Lossy(_) => Some("remove `error_policy='ignore'` from the machine's definition, and start it anew"),
-            Self::LongPath(_) => Some("give the machine a shorter name"),
+            Self::LongPath(_) => Some("choose a folder with a shorter path"),
             Self::NotQcow2 => Some("leave --format out; `qemu-img convert` makes other disks of them later"),
             Self::HasDisks(_) => Some("choose another name or folder, or delete the old machine with its disks"),
-            Self::Remote(_) => Some("start the machine; its backups need no pause"),
+            Self::OnlyRunning { .. } => Some("start the machine; `virsh start --paused` is enough"),
+            Self::IoThread { .. } => {
+                Some("run the machine with QEMU 10.0 or later, or without I/O threads; or back it up while it is off")
+            }
+            Self::Export {
+                source: SourceError::InUse { .. },
+                ..
+            } => None,
+            Self::Export { source, .. } => source.hint(),
             Self::Ended(End::ScratchShort { .. }) => Some("give scratch files a larger file system of their own"),
             _ => None,
         };

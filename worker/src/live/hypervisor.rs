@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
@@ -51,6 +52,15 @@ pub enum Job {
         /// What it is, for people.
         name: String,
     },
+}
+
+/// What a guest agent says of its guest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Guest {
+    /// Its file systems are frozen now.
+    pub is_frozen: bool,
+    /// It runs Windows.
+    pub is_windows: bool,
 }
 
 /// How much of what is below an image was moved into it.
@@ -181,16 +191,11 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// The job that a machine has. One that is off has none.
     async fn job(&self, machine: MachineId) -> Result<Job, HypervisorError>;
 
-    /// Begins a backup job of all disks at one moment, and marks that moment.
+    /// Begins a backup job of all disks at one moment.
     ///
     /// # Errors
-    /// When it has not begun, as far as is known. The mark may exist.
-    async fn begin(
-        &self,
-        machine: MachineId,
-        backup: &Element,
-        checkpoint: Option<&Element>,
-    ) -> Result<(), HypervisorError>;
+    /// When it has not begun, as far as is known.
+    async fn begin(&self, machine: MachineId, backup: &Element) -> Result<(), HypervisorError>;
 
     /// Asks the job to end. It has ended when [`Self::job`] says so.
     async fn abort(&self, machine: MachineId) -> Result<(), HypervisorError>;
@@ -201,26 +206,60 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// Has a machine stand still.
     async fn suspend(&self, machine: MachineId) -> Result<(), HypervisorError>;
 
+    /// Asks the guest agent about its guest. Whatever the agent does not say is false.
+    async fn guest(&self, _machine: MachineId) -> Guest {
+        Guest::default()
+    }
+
     /// Makes the guest's file systems quiet: all, or those at these mount points. Answers how many there are.
     ///
     /// # Errors
     /// When they are not, as far as is known: a late freeze can still come. So a thaw always follows.
-    async fn freeze(&self, machine: MachineId, mounts: &[String]) -> Result<u32, HypervisorError>;
+    async fn freeze(&self, machine: MachineId, mounts: &[String], limit: Duration) -> Result<u32, HypervisorError>;
 
     /// Lets the guest's file systems go on. Answers how many were quiet until then.
     async fn thaw(&self, machine: MachineId) -> Result<u32, HypervisorError>;
 
-    /// Names of all checkpoints that the hypervisor knows of a machine.
-    async fn checkpoints(&self, machine: MachineId) -> Result<Vec<String>, HypervisorError>;
+    /// Sends a QMP command to the QEMU of a machine, and returns its answer. libvirt marks the machine as tainted until its next start.
+    async fn monitor(&self, machine: MachineId, command: &str, arguments: Value) -> Result<Value, HypervisorError>;
 
-    /// Tells it of a checkpoint, if the bitmaps of all disks in it are whole.
-    async fn redefine(&self, machine: MachineId, checkpoint: &Element) -> Result<(), HypervisorError>;
+    /// Whether [`Self::monitor`] would change nothing in how the hypervisor regards the machine.
+    async fn is_tainted(&self, _machine: MachineId) -> Result<bool, HypervisorError> {
+        Ok(true)
+    }
 
-    /// Removes a checkpoint with its bitmaps, as far as there are any.
-    ///
-    /// # Errors
-    /// Also when the machine is off: its images keep their bitmaps, and so it keeps its checkpoint.
-    async fn forget(&self, machine: MachineId, checkpoint: &str) -> Result<(), HypervisorError>;
+    /// Names of all checkpoints that the hypervisor lists for a machine.
+    async fn checkpoints(&self, _machine: MachineId) -> Result<Vec<String>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// Removes a checkpoint from that list. Its bitmaps stay.
+    async fn forget(&self, _machine: MachineId, _checkpoint: &str) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// Removes a persistent bitmap from all images of a running machine's disk, also from read-only backing images.
+    async fn remove_bitmap(&self, _machine: MachineId, target: &str, _bitmap: &str) -> Result<(), HypervisorError> {
+        Err(HypervisorError::Refused {
+            doing: "remove a bitmap",
+            why: format!("only libvirt writes to the backing images of {target}"),
+        })
+    }
+
+    /// Machines that are off, and resume from saved memory at their next start.
+    async fn saved(&self) -> Result<Vec<MachineId>, HypervisorError> {
+        Ok(Vec::new())
+    }
+
+    /// The definition with which such a machine resumes.
+    async fn saved_domain(&self, machine: MachineId) -> Result<Element, HypervisorError> {
+        self.domain(machine).await
+    }
+
+    /// Names of the snapshots that the hypervisor lists for a machine.
+    async fn snapshots(&self, _machine: MachineId) -> Result<Vec<String>, HypervisorError> {
+        Ok(Vec::new())
+    }
 
     /// Enters a machine, or gives one that is off another definition.
     async fn define(&self, definition: &Element) -> Result<(), HypervisorError>;

@@ -1,18 +1,15 @@
-//! Ends and removes what is left of earlier backups of a machine. Nothing that is not ours is touched.
+//! Ends backup jobs that earlier backups of a machine have left. Nothing that is not ours is touched.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::ids::{ItemId, MachineId, PointId};
+use tresor_vocabulary::ids::MachineId;
 
-use super::domain::Domain;
+use super::LiveError;
 use super::guard::lock::Place;
 use super::hypervisor::{Hypervisor, HypervisorError, Job, Pause, State};
-use super::leftovers::{Standing, standing, to_delete};
-use super::plan::{keeps_bitmaps, left_out};
-use super::{LiveError, name};
-use crate::qemu::bitmaps;
+use super::leftovers::{Standing, standing};
 
 /// How long another job is waited for. Migrations and backups by others take longer; then the next attempt waits again.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -84,71 +81,4 @@ fn is_guarded(hypervisor: &dyn Hypervisor, job: &Job) -> bool {
     };
     let place = Place::of(Path::new(socket), hypervisor.qmp());
     place.is_locked().unwrap_or(true)
-}
-
-/// Removes the checkpoints of an item but that of `keep`: [`to_delete`] says when this may be done. What cannot be removed is tried again before the next backup.
-pub(crate) async fn tidy(hypervisor: &dyn Hypervisor, machine: MachineId, item: ItemId, keep: Option<PointId>) {
-    let mut checkpoints = checkpoints(hypervisor, machine).await;
-    checkpoints.extend(forgotten(hypervisor, machine).await);
-    checkpoints.sort_unstable();
-    checkpoints.dedup();
-    for checkpoint in to_delete(&checkpoints, item, keep) {
-        remove(hypervisor, machine, checkpoint).await;
-    }
-}
-
-/// What the images of a machine record, as they say themselves: libvirt forgets checkpoints when a machine is defined anew or moves, and QEMU goes on recording.
-async fn forgotten(hypervisor: &dyn Hypervisor, machine: MachineId) -> Vec<String> {
-    let definition = hypervisor.domain(machine).await.ok();
-    let domain = definition.and_then(|definition| Domain::of(&definition).ok());
-    let mut found = Vec::new();
-    for image in domain.as_ref().map(images).unwrap_or_default() {
-        match bitmaps(&image).await {
-            Ok(names) => found.extend(names),
-            // Often only QEMU may read it.
-            Err(error) => tracing::debug!(
-                image = %image.display(),
-                error = chain(&error),
-                "could not look for old records of changes in an image"
-            ),
-        }
-    }
-    found
-}
-
-/// Files of this host that record changes.
-fn images(domain: &Domain) -> Vec<PathBuf> {
-    let disks = domain.disks.iter();
-    let disks = disks.filter(|disk| left_out(disk).is_none() && keeps_bitmaps(disk));
-    let images = disks.filter_map(|disk| disk.image.as_deref()).map(PathBuf::from);
-    images.filter(|image| image.is_absolute()).collect()
-}
-
-/// Removes the checkpoint of one point, if there is one. `is_broken`: not all of its bitmaps are whole. Then the hypervisor may know nothing of it, and the images have
-/// the others all the same.
-pub(crate) async fn forget(
-    hypervisor: &dyn Hypervisor,
-    machine: MachineId,
-    item: ItemId,
-    point: PointId,
-    is_broken: bool,
-) {
-    let checkpoint = name::checkpoint(item, point);
-    if is_broken || checkpoints(hypervisor, machine).await.contains(&checkpoint) {
-        remove(hypervisor, machine, &checkpoint).await;
-    }
-}
-
-async fn checkpoints(hypervisor: &dyn Hypervisor, machine: MachineId) -> Vec<String> {
-    let checkpoints = hypervisor.checkpoints(machine).await;
-    checkpoints.unwrap_or_else(|error| {
-        tracing::warn!(%machine, error = chain(&error), "could not list the checkpoints of the machine");
-        Vec::new()
-    })
-}
-
-async fn remove(hypervisor: &dyn Hypervisor, machine: MachineId, checkpoint: &str) {
-    if let Err(error) = hypervisor.forget(machine, checkpoint).await {
-        tracing::warn!(%machine, checkpoint, error = chain(&error), "could not remove a checkpoint that nobody needs");
-    }
 }

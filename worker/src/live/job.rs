@@ -3,35 +3,39 @@
 //! ```text
 //! Prepared::new ▸ hold ▸ begin ▸ release = LiveJob ▸ its disks are read ▸ all_read ▸ the point counts ▸ tidy
 //! ```
-//! ◆ The new checkpoint exists before anything is read, and that of the parent until the new point counts. So whatever ends an attempt, the next one can read what
+//! ◆ The new bitmap exists before anything is read, and that of the parent until the new point counts. So whatever ends an attempt, the next one can read what
 //! changed.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
+use serde_json::json;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::Instrument as _;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, random_bytes};
 
+use super::attached::Attached;
 use super::claim::{Held, How, claim, outcome, stood_still};
-use super::domain::{Domain, Failing};
+use super::domain::{Domain, DomainDisk, Failing};
 use super::guard::client::Guard;
 use super::guard::steps::{Hold, Order, Told};
 use super::guard::wire::{Ask, HookOrder, Orders};
-use super::hypervisor::{Job, State};
+use super::hypervisor::{Hypervisor, Job, State};
 use super::look::{Parent, look};
-use super::plan::{DiskPlan, LeftOut, Marks, Plan, Reading, Why, plan};
+use super::nodes::Nodes;
+use super::plan::{DiskPlan, LeftOut, Plan, Reading, Why, plan};
 use super::room::{Bounds, End, check_before};
-use super::source::{LiveSource, Record};
+use super::source::LiveSource;
+use super::traces::{self, Which};
 use super::xml::Element;
-use super::{LiveError, MachineConfig, janitor, name, orders};
+use super::{LiveError, MachineConfig, bitmaps, janitor, name, orders};
 use crate::agent::port::machine::{MachineAt, MachineWork};
 use crate::blocking::blocking;
+use crate::extent::Extent;
 use crate::files;
 use crate::source::DiskSource;
 
@@ -45,20 +49,8 @@ const END_MAX: Duration = Duration::from_secs(120);
 const ASKS_MAX: u32 = 3;
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// The machine's definition, to make it anew. Points have it as a file of this name.
-pub(crate) const DEFINITION: &str = "domain.xml";
-/// Its definition as it ran, which names all images of a disk.
-pub(crate) const RUNNING: &str = "running.xml";
-/// The variables of its firmware.
-pub(crate) const VARIABLES: &str = "nvram";
-/// The state of its emulated TPM, by the version: the file's name in libvirt's folder for that version.
-pub(crate) const TPMS: [(&str, &str); 2] = [("tpm2", "tpm2-00.permall"), ("tpm1.2", "tpm-00.permall")];
-/// What is known of an older record of changes, in points of machines that were off.
-pub(crate) const PAST: &str = "changes.txt";
-/// Disks that are not in the point, a line each, with the reason.
-const LEFT_OUT: &str = "left-out.txt";
-/// Largest file with variables that is kept.
-const VARIABLES_MAX: u64 = 64 << 20;
+/// The first version of QEMU that a test has seen survive a backup of a disk with an I/O thread. Version 7.2.22 aborts when an NBD client disconnects.
+const IO_THREADS_SAFE: u64 = 10;
 
 /// What is to be backed up.
 #[derive(Debug, Clone, Copy)]
@@ -69,8 +61,6 @@ pub(crate) struct Wanted<'a> {
     /// The point that is to be made.
     pub(crate) point: PointId,
     pub(crate) parent: Option<Parent<'a>>,
-    /// Where new records of changes begin.
-    pub(crate) marks: Marks,
 }
 
 /// What a job belongs to.
@@ -80,10 +70,10 @@ pub(super) struct About {
     pub(super) machine: MachineId,
     pub(super) item: ItemId,
     pub(super) point: PointId,
-    /// The point whose checkpoint began the record of changes until now.
+    /// The point whose bitmap began the record of changes until now.
     pub(super) marked: Option<PointId>,
-    /// Bitmaps of that are broken or missing.
-    is_broken: bool,
+    /// Names the copy of that bitmap. It looks like the bitmap of a point that never counted, so any later backup removes it.
+    copy: PointId,
 }
 
 /// A machine whose backup can begin.
@@ -113,29 +103,28 @@ impl Prepared {
         if !hypervisor.can_back_up().await? {
             return Err(LiveError::Unable);
         }
-        let mut about = About::of(config, &wanted);
-        // The lease names the item's newest point, and that its record of changes. All other checkpoints of the item are of attempts that made no point.
-        janitor::tidy(hypervisor, machine, item, about.marked).await;
+        let about = About::of(config, &wanted);
+        // The lease names the item's newest point, and so its bitmap. All other bitmaps of the item are of attempts that made no point.
+        about.remove(Which::OfItem(item, about.marked)).await;
         // One that is due is compared with its record of changes, which is asked for as always.
         let all = work.read_all.filter(|why| *why == Why::Distrusted);
-        let look = look(hypervisor, machine, item, all, wanted.parent).await?;
+        let look = look(config, machine, item, all, wanted.parent).await?;
         if look.state == State::Off {
             return Err(LiveError::Ended(End::Off));
         }
-        let plan = plan(&look.now, look.before.as_ref()).with(wanted.marks);
-        let is_broken = |disk: &DiskPlan| disk.reading == Reading::All { why: Why::BitmapGone };
-        about.is_broken = plan.disks.iter().any(is_broken);
+        let plan = plan(&look.now, look.before.as_ref());
         let domain = look.now.domain;
         if plan.disks.is_empty() {
             return Err(LiveError::NoDisks(domain.name));
         }
-        let warnings = warnings(&plan, &domain)?;
+        let disks: Vec<&DomainDisk> = plan.disks.iter().filter_map(|disk| domain.disk(&disk.target)).collect();
+        refuse_io_threads(hypervisor, machine, &disks).await?;
+        let warnings = warnings(&disks)?;
         let folder = config.host.folders.join(domain.folder_name().unwrap_or_default());
         let draw = random_bytes();
         let socket = name::socket_path(&folder, draw).ok_or_else(|| LiveError::LongPath(folder.clone()))?;
         let scratch = config.host.scratch.clone().unwrap_or(folder);
         let bounds = about.room(&scratch, &plan).await?;
-        let checkpoint = orders::checkpoint(&plan, &name::checkpoint(item, wanted.point));
         let hook = work.hook.as_ref();
         let orders = Orders {
             machine,
@@ -150,12 +139,12 @@ impl Prepared {
                 bounds,
             },
             mounts: work.mounts.clone(),
+            freeze_max: config.host.freeze_max,
             hook: hook.map(|hook| HookOrder {
                 name: hook.name.clone(),
                 limit: hook.limit,
             }),
             backup: orders::backup(&plan, machine, &socket, &scratch, draw).to_string(),
-            checkpoint: checkpoint.as_ref().map(ToString::to_string),
             socket: socket.to_string_lossy().into_owned(),
             scratch,
             qmp: match &work.at {
@@ -163,10 +152,16 @@ impl Prepared {
                 MachineAt::Qmp(socket) => Some(socket.clone()),
             },
         };
-        let guard = Guard::begin(config, &orders).await;
+        let guard = Guard::begin(config, &orders).await.map_err(LiveError::Guard)?;
+        if let Some(nodes) = &look.nodes {
+            // ◆ Before the job begins: see `bitmaps`.
+            for disk in disks {
+                bitmaps::add(config, machine, (nodes, disk), &name::bitmap(item, wanted.point)).await?;
+            }
+        }
         Ok(Self {
             about,
-            guard: guard.map_err(LiveError::Guard)?,
+            guard,
             plan,
             warnings,
             domain,
@@ -218,11 +213,7 @@ impl Prepared {
         self.guard.ask(Ask::Begin).await;
         loop {
             if let Told::Begun(begun) = self.next().await? {
-                let marks = self.plan.fewer_marks();
-                return begun.map_err(|why| match marks {
-                    Some(marks) => LiveError::NoRecords { why, marks },
-                    None => LiveError::NotBegun(why),
-                });
+                return begun.map_err(LiveError::NotBegun);
             }
         }
     }
@@ -252,7 +243,7 @@ impl Prepared {
             hooks: None,
         });
         let (consistency, less) = claim(&held);
-        let files = self.about.files(&self.domain, &self.running, &self.plan.left_out).await;
+        let attached = Attached::read(&self.about.config, &self.domain, &self.running, &self.plan.left_out).await;
         let attended = Arc::new(Attended::default());
         let (disks, sources) = disks.into_iter().unzip();
         let job = OurJob {
@@ -265,7 +256,7 @@ impl Prepared {
             about: self.about,
             is_off: false,
             disks,
-            files,
+            attached,
             time,
             consistency,
             less,
@@ -294,11 +285,12 @@ impl Prepared {
 
     async fn open_disks(&self) -> Result<Vec<(LiveDisk, Arc<LiveSource>)>, LiveError> {
         let mut opened: Vec<(LiveDisk, Arc<LiveSource>)> = Vec::with_capacity(self.plan.disks.len());
-        for disk in &self.plan.disks {
-            let image = self.domain.disk(&disk.target).and_then(|disk| disk.image.clone());
+        let records = self.records().await;
+        for (disk, record) in self.plan.disks.iter().zip(records) {
+            let defined = self.domain.disk(&disk.target);
+            let image = defined.and_then(|disk| disk.image.clone());
             let image = image.unwrap_or_else(|| disk.target.clone());
-            let tells_changes = matches!(disk.reading, Reading::Changes { .. });
-            let source = LiveSource::open(Path::new(&self.socket), &disk.target, &image, tells_changes).await;
+            let source = LiveSource::open(Path::new(&self.socket), &disk.target, &image).await;
             let source = match source {
                 Ok(source) => Arc::new(source),
                 Err(source) => {
@@ -313,15 +305,59 @@ impl Prepared {
             let disk = LiveDisk {
                 name: disk.target.clone(),
                 image,
-                record: match &disk.reading {
-                    Reading::Changes { .. } => Ok(Record::Job(Arc::clone(&source))),
-                    Reading::All { why } => Err(*why),
-                },
+                sector_size: defined.and_then(|disk| disk.sector_size),
+                record: record.map(Record::Bitmap),
                 source: Arc::clone(&source) as Arc<dyn DiskSource>,
             };
             opened.push((disk, source));
         }
         Ok(opened)
+    }
+
+    /// What has changed on each disk of the plan, or why all of it is read. The job must have begun.
+    async fn records(&self) -> Vec<Result<Vec<Extent>, Why>> {
+        let (hypervisor, machine) = (self.about.config.hypervisor.as_ref(), self.about.machine);
+        let is_tracked = |disk: &DiskPlan| matches!(disk.reading, Reading::Changes { .. });
+        // ◆ Somebody may have made a snapshot between the plan and the job. During the job libvirt allows none.
+        let now = match self.plan.disks.iter().any(is_tracked) {
+            true => {
+                let domain = hypervisor.domain(machine).await.ok();
+                let domain = domain.and_then(|domain| Domain::of(&domain).ok());
+                domain.zip(bitmaps::nodes(hypervisor, machine).await.ok())
+            }
+            false => None,
+        };
+        let mut records = Vec::with_capacity(self.plan.disks.len());
+        for disk in &self.plan.disks {
+            records.push(match (&disk.reading, &now) {
+                (Reading::Changes { since }, Some(now)) => self.record(now, &disk.target, since).await,
+                (Reading::Changes { .. }, None) => Err(Why::Unread),
+                (Reading::All { why }, _) => Err(*why),
+            });
+        }
+        records
+    }
+
+    async fn record(&self, (domain, nodes): &(Domain, Nodes), target: &str, since: &str) -> Result<Vec<Extent>, Why> {
+        let disk = domain
+            .disk(target)
+            .filter(|disk| self.domain.disk(target) == Some(*disk));
+        let parts = nodes
+            .recording(disk.ok_or(Why::OtherImage)?, since)
+            .ok_or(Why::BitmapGone)?;
+        let job = (self.about.machine, Path::new(&self.socket));
+        let copy = name::bitmap(self.about.item, self.about.copy);
+        let read = bitmaps::read(
+            self.about.config.hypervisor.as_ref(),
+            job,
+            (target, &parts),
+            (since, &copy),
+        )
+        .await;
+        read.map_err(|why| {
+            tracing::warn!(disk = target, why, "cannot read the record of changes of a disk");
+            Why::Unread
+        })
     }
 
     /// Ends everything, and waits for that.
@@ -332,12 +368,38 @@ impl Prepared {
     }
 }
 
-/// What people should know of disks whose guest does not pause when a write fails.
+/// ◆ No order of disconnecting avoids the abort, because a killed worker disconnects, too. The running QEMU is asked: it may be older than the installed one.
+async fn refuse_io_threads(
+    hypervisor: &dyn Hypervisor,
+    machine: MachineId,
+    disks: &[&DomainDisk],
+) -> Result<(), LiveError> {
+    let Some(disk) = disks.iter().find(|disk| disk.has_io_thread) else {
+        return Ok(());
+    };
+    let version = &hypervisor.monitor(machine, "query-version", json!({})).await?["qemu"];
+    match version["major"].as_u64() {
+        Some(IO_THREADS_SAFE..) => Ok(()),
+        _ => Err(LiveError::IoThread {
+            disk: disk.target.clone(),
+            version: format!("{}.{}.{}", version["major"], version["minor"], version["micro"]),
+        }),
+    }
+}
+
+/// What people should know of the scratch files of these disks.
 ///
 /// ◆ With a full scratch file, QEMU fails writes that would have gone well without the backup. A guest that is told nothing of that has lost data by our doing.
-fn warnings(plan: &Plan, domain: &Domain) -> Result<Vec<String>, LiveError> {
+fn warnings(disks: &[&DomainDisk]) -> Result<Vec<String>, LiveError> {
     let mut warnings = Vec::new();
-    for disk in plan.disks.iter().filter_map(|disk| domain.disk(&disk.target)) {
+    for disk in disks {
+        // An encrypted scratch file needs a key derivation of seconds, while the guest is frozen.
+        if disk.is_encrypted {
+            warnings.push(format!(
+                "{} is encrypted, but its scratch file holds plain text on the host during each backup",
+                disk.target
+            ));
+        }
         match disk.failing {
             Failing::Pauses => {}
             Failing::IsTold => warnings.push(format!(
@@ -389,17 +451,24 @@ impl About {
             item: wanted.item,
             point: wanted.point,
             marked: wanted.parent.map(|parent| parent.marked()),
-            is_broken: false,
+            copy: PointId::random(),
         }
     }
 
-    /// ◆ Of one point only: when this one counts, the next backup may begin at once, with a checkpoint of its own.
+    async fn remove(&self, which: Which<'_>) {
+        traces::tidy(
+            self.config.hypervisor.as_ref(),
+            self.config.host.bitmaps,
+            self.machine,
+            which,
+        )
+        .await;
+    }
+
+    /// Removes the bitmap of a point, and the copy. ◆ No others: when this point counts, the next backup may begin at once, with a bitmap of its own.
     async fn forget(&self, point: Option<PointId>) {
-        if let Some(point) = point {
-            let is_broken = self.is_broken && self.marked == Some(point);
-            let hypervisor = self.config.hypervisor.as_ref();
-            janitor::forget(hypervisor, self.machine, self.item, point, is_broken).await;
-        }
+        let points: Vec<PointId> = point.into_iter().chain([self.copy]).collect();
+        self.remove(Which::OfPoints(self.item, &points)).await;
     }
 
     async fn room(&self, scratch: &Path, plan: &Plan) -> Result<Bounds, LiveError> {
@@ -421,67 +490,14 @@ impl About {
             job_max,
         )?)
     }
-
-    /// What is kept of the machine beside its disks. A point without some of it is still a point, so what cannot be read is only told.
-    pub(super) async fn files(
-        &self,
-        domain: &Domain,
-        running: &Element,
-        left_out: &[(String, LeftOut)],
-    ) -> Vec<(String, Bytes)> {
-        let mut files = vec![(RUNNING, running.to_string().into_bytes())];
-        match self.config.hypervisor.definition(self.machine).await {
-            Ok(definition) => files.push((DEFINITION, definition.to_string().into_bytes())),
-            Err(error) => tracing::warn!(
-                error = chain(&error),
-                "the point does not have the machine's definition"
-            ),
-        }
-        if let Some(path) = domain.variables.clone() {
-            let shown = path.display().to_string();
-            match blocking(move || read_small(&path)).await {
-                Ok(variables) => files.push((VARIABLES, variables)),
-                Err(error) => tracing::warn!(
-                    path = shown,
-                    %error,
-                    "the point does not have the variables of the machine's firmware"
-                ),
-            }
-        }
-        if domain.has_tpm {
-            let folder = self.config.host.tpm(self.machine);
-            match blocking(move || read_tpm(&folder)).await {
-                Ok(state) => files.push(state),
-                Err(error) => tracing::warn!(%error, "the point does not have the state of the machine's TPM"),
-            }
-        }
-        if !left_out.is_empty() {
-            let lines = left_out.iter().map(|(target, why)| format!("{target}: {why}\n"));
-            files.push((LEFT_OUT, lines.collect::<String>().into_bytes()));
-        }
-        let named = files
-            .into_iter()
-            .map(|(name, file)| (name.to_owned(), Bytes::from(file)));
-        named.collect()
-    }
 }
 
-fn read_small(path: &Path) -> std::io::Result<Vec<u8>> {
-    match std::fs::metadata(path)?.len() {
-        length if length > VARIABLES_MAX => Err(std::io::ErrorKind::FileTooLarge.into()),
-        _ => std::fs::read(path),
-    }
-}
-
-/// The state of an emulated TPM, which its emulator replaces as a whole. So a copy of it is never of two moments.
-fn read_tpm(folder: &Path) -> std::io::Result<(&'static str, Vec<u8>)> {
-    let [(second, file), (first, older)] = TPMS;
-    match read_small(&folder.join(second).join(file)) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Ok((first, read_small(&folder.join(first).join(older))?))
-        }
-        read => Ok((second, read?)),
-    }
+/// What is known of the changes of a disk since the parent point.
+pub(crate) enum Record {
+    /// A bitmap names these.
+    Bitmap(Vec<Extent>),
+    /// Nobody has written to the files of its image.
+    Untouched,
 }
 
 /// A disk as it was at the moment of the backup.
@@ -489,9 +505,11 @@ pub(crate) struct LiveDisk {
     /// Its target.
     pub(crate) name: String,
     pub(crate) source: Arc<dyn DiskSource>,
-    /// Who knows what changed since the parent point, or why all of the disk is read.
+    /// What changed since the parent point, or why all of the disk is read.
     pub(crate) record: Result<Record, Why>,
     pub(crate) image: String,
+    /// Bytes of a logical sector, if the definition names them.
+    pub(crate) sector_size: Option<u32>,
 }
 
 /// A machine whose backup has begun. The guest goes on. When this is dropped, the job ends.
@@ -501,7 +519,7 @@ pub(crate) struct LiveJob {
     pub(crate) is_off: bool,
     pub(crate) disks: Vec<LiveDisk>,
     /// What is kept with the point.
-    pub(crate) files: Vec<(String, Bytes)>,
+    pub(crate) attached: Attached,
     /// When it began, RFC 3339 in UTC.
     pub(crate) time: String,
     pub(crate) consistency: Consistency,
@@ -522,14 +540,17 @@ pub(crate) struct LiveJob {
 }
 
 impl LiveJob {
-    /// Removes the checkpoint that no backup needs any more, after the job has ended: that of the parent if the new point counts, else the new one.
+    /// Removes the bitmap that no backup needs any more, after the job has ended: that of the parent if the new point counts, else the new one.
     ///
-    /// A machine that is off keeps its record: it has no newer one.
+    /// A machine that is off has no new one. It keeps that of the parent, if its host keeps bitmaps in images.
     ///
     /// ◆ Where it is not known whether the point counts, nobody calls this: both stay, and the next lease names the one that counts.
     pub(crate) fn tidy(&self, counts: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if self.is_off {
+                if counts && !self.about.config.host.bitmaps.stay_in_images() {
+                    self.about.forget(self.about.marked).await;
+                }
                 return;
             }
             let useless = if counts {

@@ -1,6 +1,4 @@
-//! Whose the jobs and checkpoints are that a machine has. Pure.
-
-use tresor_vocabulary::ids::{ItemId, PointId};
+//! Whose job a machine has. Pure.
 
 use super::hypervisor::Job;
 use super::name;
@@ -37,18 +35,6 @@ pub fn standing(job: &Job, is_guarded: bool) -> Standing {
     }
 }
 
-/// Checkpoints of an item that may go: all of them but that of one point, which the next backup is read against.
-///
-/// ◆ `keep` is the newest point that the log shows. Where it is not known whether a commit was taken, the caller deletes nothing: both checkpoints stay until a
-/// lease names the one that counts.
-pub fn to_delete(checkpoints: &[String], item: ItemId, keep: Option<PointId>) -> Vec<&str> {
-    let is_old = |name: &&str| {
-        let whose = name::parse_checkpoint(name);
-        whose.is_some_and(|(of, point)| of == item && Some(point) != keep)
-    };
-    checkpoints.iter().map(String::as_str).filter(is_old).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,23 +63,5 @@ mod tests {
                 assert!(matches!(&standing, Standing::Busy { by } if !by.is_empty()), "{job:?}");
             }
         }
-    }
-
-    #[test]
-    fn all_but_the_newest_points_checkpoint_are_deleted() {
-        let (item, point) = (ItemId([1; 16]), PointId([2; 16]));
-        let ours = |item, point| name::checkpoint(item, point);
-        let checkpoints = [
-            ours(item, PointId([3; 16])),
-            ours(item, point),
-            ours(ItemId([9; 16]), PointId([4; 16])),
-            String::from("virtnbdbackup.0"),
-        ];
-        assert_eq!(to_delete(&checkpoints, item, Some(point)), [checkpoints[0].as_str()]);
-        assert_eq!(
-            to_delete(&checkpoints, item, None).len(),
-            2,
-            "nothing was ever committed"
-        );
     }
 }

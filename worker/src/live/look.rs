@@ -5,16 +5,18 @@
 use std::collections::BTreeSet;
 
 use tresor_storage::manifest::Manifest;
+use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId};
 
-use super::LiveError;
+use super::bitmaps::{self, Bitmaps};
 use super::domain::{Domain, DomainDisk, is_same_disk};
-use super::hypervisor::{Hypervisor, State};
+use super::hypervisor::State;
 use super::name;
-use super::orders::redefinition;
+use super::nodes::Nodes;
 use super::past::Past;
-use super::plan::{Before, Now, Why, keeps_bitmaps};
+use super::plan::{Before, Now, Why};
 use super::xml::Element;
+use super::{LiveError, MachineConfig};
 
 /// A machine as it is now, and as the parent point has it.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub(crate) struct Look {
     pub(crate) state: State,
     /// Its definition as it was read.
     pub(crate) definition: Element,
+    /// None: no bitmaps are kept, or QEMU does not tell them.
+    pub(super) nodes: Option<Nodes>,
 }
 
 /// What the parent point is known by: its manifest, and the definition that was kept with it.
@@ -33,10 +37,12 @@ pub(crate) struct Parent<'a> {
     pub(crate) domain: Option<&'a Domain>,
     /// Of a machine that was off: the record of changes with which it goes on.
     pub(crate) past: Option<&'a Past>,
+    /// Of a machine that was off: what its image files looked like.
+    pub(crate) stamps: &'a str,
 }
 
 impl Parent<'_> {
-    /// The point whose checkpoint began the record of changes.
+    /// The point whose bitmap began the record of changes.
     pub(crate) fn marked(&self) -> PointId {
         self.past.map_or(self.manifest.point, |past| past.marked)
     }
@@ -49,7 +55,7 @@ impl Parent<'_> {
         };
         let disks = now.disks.iter().filter(|disk| {
             let before = self.domain.and_then(|domain| domain.disk(&disk.target));
-            keeps_bitmaps(disk) && is_known(&disk.target) && before.is_some_and(|before| is_same_disk(before, disk))
+            is_known(&disk.target) && before.is_some_and(|before| is_same_disk(before, disk))
         });
         disks.collect()
     }
@@ -66,81 +72,41 @@ impl Parent<'_> {
 }
 
 pub(crate) async fn look(
-    hypervisor: &dyn Hypervisor,
+    config: &MachineConfig,
     machine: MachineId,
     item: ItemId,
     all: Option<Why>,
     parent: Option<Parent<'_>>,
 ) -> Result<Look, LiveError> {
+    let hypervisor = config.hypervisor.as_ref();
     let definition = hypervisor.domain(machine).await?;
     let domain = Domain::of(&definition)?;
     let state = hypervisor.state(machine).await?;
-    let before = match parent {
-        None => None,
-        Some(parent) => Some(parent.before(match all {
-            // Nobody asks for them.
-            Some(_) => BTreeSet::new(),
-            None => good(hypervisor, machine, item, parent, &domain).await,
-        })),
+    let (nodes, all) = match config.host.bitmaps {
+        Bitmaps::Off => (None, Some(Why::NoBitmaps)),
+        _ => match bitmaps::nodes(hypervisor, machine).await {
+            Ok(nodes) => (Some(nodes), all),
+            Err(error) => {
+                tracing::warn!(error = chain(&error), "cannot track the changes of the machine's disks");
+                (None, Some(Why::Unread))
+            }
+        },
     };
-    let now = Now { item, domain, all };
+    let before = parent.map(|parent| {
+        let since = name::bitmap(item, parent.marked());
+        let is_whole = |disk: &&DomainDisk| {
+            nodes
+                .as_ref()
+                .is_some_and(|nodes| nodes.recording(disk, &since).is_some())
+        };
+        let good = parent.recorded(&domain).into_iter().filter(is_whole);
+        parent.before(good.map(|disk| disk.target.clone()).collect())
+    });
     Ok(Look {
-        now,
+        now: Now { item, domain, all },
         before,
         state,
         definition,
+        nodes,
     })
-}
-
-/// A checkpoint that may have lost bitmaps.
-struct Mark<'a> {
-    hypervisor: &'a dyn Hypervisor,
-    machine: MachineId,
-    checkpoint: String,
-    made: i64,
-}
-
-impl Mark<'_> {
-    async fn is_whole(&self, targets: &[&str]) -> bool {
-        let order = redefinition(&self.checkpoint, self.made, targets);
-        !targets.is_empty() && self.hypervisor.redefine(self.machine, &order).await.is_ok()
-    }
-}
-
-/// Disks whose bitmaps of the parent point are whole. libvirt is told of them all over again, because it forgets its own record when a machine is defined anew,
-/// moves, or is made for each start. It looks at the bitmaps before it believes that.
-async fn good(
-    hypervisor: &dyn Hypervisor,
-    machine: MachineId,
-    item: ItemId,
-    parent: Parent<'_>,
-    now: &Domain,
-) -> BTreeSet<String> {
-    let candidates = parent.recorded(now).into_iter();
-    let candidates: Vec<&str> = candidates.map(|disk| disk.target.as_str()).collect();
-    let checkpoint = name::checkpoint(item, parent.marked());
-    // Nothing depends on when it was made.
-    let made = parent.manifest.time.parse::<jiff::Timestamp>();
-    let made = made.map_or(1, |time| time.as_second().max(1));
-    let mark = Mark {
-        hypervisor,
-        machine,
-        checkpoint,
-        made,
-    };
-    let mut whole = candidates.clone();
-    if !mark.is_whole(&whole).await {
-        // One broken bitmap fails them all, so each is asked for by itself.
-        whole.clear();
-        for target in candidates {
-            if mark.is_whole(&[target]).await {
-                whole.push(target);
-            }
-        }
-        // The last answer is what libvirt has now; a backup names all of them.
-        if whole.len() > 1 && !mark.is_whole(&whole).await {
-            whole.clear();
-        }
-    }
-    whole.into_iter().map(str::to_owned).collect()
 }

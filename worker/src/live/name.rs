@@ -1,6 +1,6 @@
 //! Names that we give to things in a hypervisor, and how they are known again. Pure.
 //!
-//! Nothing without our prefix is ever touched. No name is used twice: libvirt refuses a checkpoint or a bitmap whose name exists, and counted names meet old
+//! Nothing without our prefix is ever touched. No name is used twice: QEMU refuses a bitmap whose name exists, and counted names meet old
 //! ones when a machine moves or a folder is lost.
 
 use std::path::{Path, PathBuf};
@@ -9,20 +9,20 @@ use tresor_vocabulary::ids::{ItemId, MachineId, PointId, hex};
 
 /// What all of our names begin with.
 const PREFIX: &str = "tresor-";
-/// How an export names the bitmap with the changes.
-pub const SINCE: &str = "since";
 const SCRATCH: &str = ".scratch";
 /// Longest path of a Unix socket, bytes.
 const SOCKET_MAX: usize = 107;
+/// Shortest name of a job's socket. libvirt's own `monitor.sock` is as long, so ours fits into the folder of every machine that runs.
+const SOCKET_NAME_MIN: usize = "monitor.sock".len();
 
-/// The checkpoint of a point, and so the bitmap on each of its disks. The lease of the next backup names the parent point, and so says which it is:
-/// no record of checkpoints can be out of step, because there is none.
-pub fn checkpoint(item: ItemId, point: PointId) -> String {
+/// The bitmap that begins with a point, on each of its disks. The lease of the next backup names the parent point, and so the bitmap. Tresor keeps no list of
+/// bitmaps that could be out of date.
+pub fn bitmap(item: ItemId, point: PointId) -> String {
     format!("{PREFIX}{item}-{point}")
 }
 
-/// Whose checkpoint it is; none if it is not ours.
-pub fn parse_checkpoint(name: &str) -> Option<(ItemId, PointId)> {
+/// The item and point of a bitmap or checkpoint; none if it is not ours.
+pub fn parse_bitmap(name: &str) -> Option<(ItemId, PointId)> {
     let (item, point) = name.strip_prefix(PREFIX)?.split_once('-')?;
     Some((item.parse().ok()?, point.parse().ok()?))
 }
@@ -45,7 +45,9 @@ pub fn is_ours(socket: &str) -> bool {
 
 /// Where a job's socket goes. None: the path would be too long for one.
 pub fn socket_path(folder: &Path, draw: [u8; 8]) -> Option<PathBuf> {
-    socket_in(folder, &socket_name(draw))
+    let name = socket_name(draw);
+    let mut lengths = (SOCKET_NAME_MIN..=name.len()).rev();
+    lengths.find_map(|length| socket_in(folder, &name[..length]))
 }
 
 /// The path of a socket in a folder; none if it would be too long for one.
@@ -70,18 +72,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkpoint_names_its_item_and_point_and_nothing_is_counted() {
+    fn a_bitmap_names_its_item_and_point_and_nothing_is_counted() {
         let (item, point) = (ItemId([1; 16]), PointId([0xab; 16]));
-        let name = checkpoint(item, point);
+        let name = bitmap(item, point);
         assert_eq!(name, format!("tresor-{}-{}", "01".repeat(16), "ab".repeat(16)));
-        assert_eq!(parse_checkpoint(&name), Some((item, point)));
-        assert_ne!(checkpoint(item, PointId::random()), checkpoint(item, PointId::random()));
+        assert_eq!(parse_bitmap(&name), Some((item, point)));
+        assert_ne!(bitmap(item, PointId::random()), bitmap(item, PointId::random()));
     }
 
     #[test]
     fn what_others_made_is_never_ours() {
         for name in ["virtnbdbackup.0", "tresor-", "tresor-1-2", "backup-vda", ""] {
-            assert_eq!(parse_checkpoint(name), None, "{name}");
+            assert_eq!(parse_bitmap(name), None, "{name}");
         }
         assert!(is_ours("/var/lib/libvirt/qemu/domain-7-web/tresor-0102030405060708"));
         for socket in ["/tmp/virtnbdbackup.1234", "/tresor-backups/socket", "", "/"] {
@@ -98,10 +100,16 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_fits_into_the_folder_of_any_domain_with_a_plain_name() {
+    fn a_socket_fits_into_the_folder_of_any_domain() {
         let folder = format!("/var/lib/libvirt/qemu/domain-4294967295-{}", "w".repeat(20));
         let path = socket_path(Path::new(&folder), [7; 8]).unwrap();
         assert!(path.ends_with("tresor-0707070707070707"), "{path:?}");
+        let wide = format!("/var/lib/libvirt/qemu/domain-1234567-{}", "機".repeat(19));
+        let path = socket_path(Path::new(&wide), [7; 8]).unwrap();
+        assert!(
+            is_ours(path.to_str().unwrap()) && path.as_os_str().len() == SOCKET_MAX,
+            "{path:?}"
+        );
         assert_eq!(socket_path(Path::new(&"/long".repeat(30)), [7; 8]), None);
     }
 }

@@ -1,90 +1,112 @@
 //! A machine that is off: its images are read as files. Nobody has to be held, but who starts the machine meanwhile ends the backup.
 //!
-//! Images that recorded changes while the machine ran go on doing so, whoever writes to them by QEMU. So only changes are read of them, too.
+//! ◆ The point must have the disks that the guest would see. Where the definition puts something between image and guest that we do not apply, the backup refuses.
+//!
+//! A bitmap in an image records whatever QEMU's tools write. Without one, a disk is unchanged if none of its files was written to since the parent point.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
 
-use super::domain::{Domain, DomainDisk, volume};
-use super::hypervisor::{Hypervisor, HypervisorError};
-use super::job::{About, Attended, LiveDisk, LiveJob, Wanted};
-use super::name;
+use super::attached::{Attached, STAMPS};
+use super::domain::{Domain, DomainDisk};
+use super::hypervisor::Hypervisor;
+use super::job::{About, Attended, LiveDisk, LiveJob, Record, Wanted};
+use super::look::Parent;
 use super::plan::{Now, Reading, Why, left_out, plan};
-use super::source::Record;
-use super::{LiveError, MachineConfig};
-use crate::qemu::{Node, QemuExport};
-use crate::source::{self, DiskFormat, DiskSource, SourceError, SourceKind, SourceSpec};
+use super::traces::{self, Cleanup};
+use super::{LiveError, MachineConfig, name};
+use crate::blocking::blocking;
+use crate::extent::Extent;
+use crate::qemu::{Node, QemuError, QemuExport};
+use crate::source::{self, DATA_FILE, DiskFormat, DiskSource, ENCRYPTED, SourceError, SourceKind, SourceSpec};
+
+/// A disk that is open.
+struct Opened {
+    source: Arc<dyn DiskSource>,
+    path: PathBuf,
+    /// A line that differs after any write to one of its files.
+    stamp: Option<String>,
+}
 
 /// Opens the disks of a machine that is off.
-///
-/// Its checkpoints stay as they are: its next backup while it runs needs the newest, and removes the others.
 pub(crate) async fn open(config: &MachineConfig, wanted: Wanted<'_>) -> Result<LiveJob, LiveError> {
-    let definition = config.hypervisor.domain(wanted.machine).await?;
+    let (hypervisor, machine) = (config.hypervisor.as_ref(), wanted.machine);
+    let mut cleanup = Cleanup::default();
+    cleanup.checkpoints(hypervisor, machine).await?;
+    cleanup.log(machine);
+    // A saved machine resumes with the disks that it had then, also with hot-plugged ones.
+    let is_saved = hypervisor.saved().await?.contains(&machine);
+    let definition = match is_saved {
+        true => hypervisor.saved_domain(machine).await?,
+        false => hypervisor.domain(machine).await?,
+    };
     let now = Now {
         item: wanted.item,
         domain: Domain::of(&definition)?,
         all: wanted.work.read_all.filter(|why| *why == Why::Distrusted),
     };
-    // ◆ Before their records: a source tells later whether its image was written to since it was opened. So no change can be in neither.
-    let mut sources = BTreeMap::new();
+    let mut opened = BTreeMap::new();
+    let mut records = BTreeMap::new();
     for disk in &now.domain.disks {
         if left_out(disk).is_some() {
             continue;
         }
-        let spec = spec(disk, file(config.hypervisor.as_ref(), disk).await?)?;
-        let source = source::open(&spec).await.map_err(|source| LiveError::Export {
-            disk: disk.target.clone(),
-            source,
-        })?;
-        sources.insert(disk.target.clone(), (source, spec.path));
+        // ◆ Before its record: a source tells later whether its image was written to since it was opened. So no change can be in neither.
+        let one = open_disk(hypervisor, disk).await?;
+        if let Some(parent) = wanted.parent.filter(|_| now.all.is_none()) {
+            let bitmap = name::bitmap(wanted.item, parent.marked());
+            let record = record(parent, &bitmap, (&now.domain, disk), &one).await;
+            records.extend(record.map(|record| (disk.target.clone(), record)));
+        }
+        opened.insert(disk.target.clone(), one);
     }
-    let mut records = match now.all {
-        None => records(&wanted, &now.domain, &sources).await,
-        Some(_) => BTreeMap::new(),
-    };
-    let good = records.keys().cloned().collect();
-    let before = wanted.parent.map(|parent| parent.before(good));
+    let before = wanted
+        .parent
+        .map(|parent| parent.before(records.keys().cloned().collect()));
     let plan = plan(&now, before.as_ref());
-    let domain = now.domain;
+    let stamps: String = opened
+        .values()
+        .filter_map(|one| one.stamp.as_ref())
+        .map(|stamp| format!("{stamp}\n"))
+        .collect();
     let mut disks = Vec::with_capacity(plan.disks.len());
     for planned in &plan.disks {
-        let Some((source, path)) = sources.remove(&planned.target) else {
+        let Some(Opened { source, path, .. }) = opened.remove(&planned.target) else {
             continue;
-        };
-        let record = match (&planned.reading, records.remove(&planned.target)) {
-            (Reading::Changes { since }, Some(export)) => Ok(Record::Image {
-                export,
-                bitmap: since.clone(),
-                disk: Arc::clone(&source),
-            }),
-            (Reading::Changes { .. }, None) => Err(Why::BitmapGone),
-            (Reading::All { why }, _) => Err(*why),
         };
         disks.push(LiveDisk {
             name: planned.target.clone(),
             source,
-            record,
+            record: match &planned.reading {
+                Reading::Changes { .. } => records.remove(&planned.target).ok_or(Why::BitmapGone),
+                Reading::All { why } => Err(*why),
+            },
             image: path.to_string_lossy().into_owned(),
+            sector_size: now.domain.disk(&planned.target).and_then(|disk| disk.sector_size),
         });
     }
     if disks.is_empty() {
-        return Err(LiveError::NoDisks(domain.name));
+        return Err(LiveError::NoDisks(now.domain.name));
     }
-    let about = About::of(config, &wanted);
-    let files = about.files(&domain, &definition, &plan.left_out).await;
+    let mut attached = Attached::read(config, &now.domain, &definition, &plan.left_out).await;
+    attached.add(STAMPS, stamps);
     let attended = Attended::by_nobody();
     Ok(LiveJob {
-        about,
+        about: About::of(config, &wanted),
         is_off: true,
         disks,
-        files,
+        attached,
         time: crate::home::now(),
         consistency: Consistency::Crash,
-        less: String::from("the machine was off, and nothing tells how it had ended"),
+        less: String::from(match is_saved {
+            true => "the machine was saved, and the point does not have its memory",
+            false => "the machine was off, and nothing tells how it had ended",
+        }),
         is_still: true,
         hold: "",
         held_for: Duration::ZERO,
@@ -95,75 +117,134 @@ pub(crate) async fn open(config: &MachineConfig, wanted: Wanted<'_>) -> Result<L
     })
 }
 
+fn only_running(disk: &DomainDisk, why: impl Into<String>) -> LiveError {
+    LiveError::OnlyRunning {
+        disk: disk.target.clone(),
+        why: why.into(),
+    }
+}
+
+async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<Opened, LiveError> {
+    let spec = spec(disk, traces::file(hypervisor, disk).await?)?;
+    let failed = |source| match source {
+        SourceError::Unsupported {
+            why: why @ (ENCRYPTED | DATA_FILE),
+            ..
+        }
+        | SourceError::Reference { why, .. } => only_running(disk, why),
+        source => LiveError::Export {
+            disk: disk.target.clone(),
+            source,
+        },
+    };
+    let source = source::open(&spec).await.map_err(failed)?;
+    let mut stamp = None;
+    // Our own reader opens the others, and QEMU gives them no backing images.
+    if !matches!(spec.format(), DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx) {
+        let (path, format) = (spec.path.clone(), spec.format());
+        let images = blocking(move || source::examine(&path, format, false, true)).await;
+        let images = images.map_err(failed)?;
+        let mut named = Vec::with_capacity(disk.below.len());
+        for image in &disk.below {
+            named.push(traces::resolve(hypervisor, image).await?);
+        }
+        if !is_defined_chain(&images.node, disk, &named) {
+            return Err(only_running(
+                disk,
+                "its definition names other backing images than its image does",
+            ));
+        }
+        let files: Option<Vec<String>> = images.files.iter().map(|file| file.stamp()).collect();
+        stamp = files.map(|files| format!("{} {format} {}", disk.target, files.join(" ")));
+    }
+    Ok(Opened {
+        source,
+        path: spec.path,
+        stamp,
+    })
+}
+
+/// Whether the headers of the images name the chain that QEMU would get: the definition's `<backingStore>` counts more than a header. `named` are its paths.
+fn is_defined_chain(top: &Node, disk: &DomainDisk, named: &[PathBuf]) -> bool {
+    let mut below = std::iter::successors(top.backing.as_deref(), |node| node.backing.as_deref());
+    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let are_same = named.iter().zip(&disk.formats_below).all(|(path, format)| {
+        let node = below.next();
+        node.is_some_and(|node| real(&node.path) == real(path) && node.format.qemu_name() == format)
+    });
+    are_same && !(disk.is_chain_closed && below.next().is_some())
+}
+
 /// Whether the uppermost image alone has the whole record of changes since a point.
 ///
-/// ◆ libvirt begins a new part of the record with each snapshot, in the new image above. What was written before is in the part of the image below. While a machine
-/// runs, libvirt joins them. Nobody does that here: so it must be the very image in which the record began.
+/// ◆ libvirt begins a new part of the record with each snapshot, in the new image above. What was written before is in the part of the image below. Only a backup
+/// of the running machine joins them: so here it must be the very image in which the record began.
 fn has_whole_record(before: &DomainDisk, now: &DomainDisk) -> bool {
     before.image.is_some() && before.image == now.image
 }
 
-/// Whole records of what changed since the parent point, by target. QEMU refuses one that it could not write to its end.
-async fn records(
-    wanted: &Wanted<'_>,
-    domain: &Domain,
-    sources: &BTreeMap<String, (Arc<dyn DiskSource>, PathBuf)>,
-) -> BTreeMap<String, QemuExport> {
-    let mut records = BTreeMap::new();
-    let Some(parent) = wanted.parent else { return records };
-    let bitmap = name::checkpoint(wanted.item, parent.marked());
-    for disk in parent.recorded(domain) {
-        let before = parent.domain.and_then(|domain| domain.disk(&disk.target));
-        if !before.is_some_and(|before| has_whole_record(before, disk)) {
-            continue;
-        }
-        let Some((source, path)) = sources.get(&disk.target) else {
-            continue;
-        };
-        let image = Node {
-            is_device: source.description().kind == SourceKind::BlockDevice,
-            ..Node::file(path, DiskFormat::Qcow2)
-        };
-        match QemuExport::open_marked(&image, (&bitmap, name::context(&bitmap))).await {
-            Ok(export) => {
-                records.insert(disk.target.clone(), export);
-            }
-            Err(error) => tracing::info!(disk = disk.target, %error, "the disk has no record of changes that counts"),
+/// What is known of the changes of a disk since the parent point.
+async fn record(
+    parent: Parent<'_>,
+    bitmap: &str,
+    (domain, disk): (&Domain, &DomainDisk),
+    opened: &Opened,
+) -> Option<Record> {
+    let before = parent.domain.and_then(|domain| domain.disk(&disk.target))?;
+    if disk.format == "qcow2" && has_whole_record(before, disk) && parent.recorded(domain).contains(&disk) {
+        match read_bitmap(opened, bitmap).await {
+            Ok(changed) => return Some(Record::Bitmap(changed)),
+            Err(error) => tracing::debug!(
+                disk = disk.target,
+                error = chain(&error),
+                "the image has no whole bitmap"
+            ),
         }
     }
-    records
+    let stamp = opened.stamp.as_deref()?;
+    parent
+        .stamps
+        .lines()
+        .any(|line| line == stamp)
+        .then_some(Record::Untouched)
 }
 
-/// Where the image of a disk is, as a file or device of this host; else what names it.
-async fn file(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<PathBuf, HypervisorError> {
-    let image = disk.image.as_deref().unwrap_or_default();
-    match volume(image) {
-        Some((pool, volume)) => hypervisor.volume(pool, volume).await,
-        None => Ok(PathBuf::from(image)),
-    }
+/// QEMU refuses a bitmap that it could not write to its end.
+async fn read_bitmap(opened: &Opened, bitmap: &str) -> Result<Vec<Extent>, QemuError> {
+    let image = Node {
+        is_device: opened.source.description().kind == SourceKind::BlockDevice,
+        ..Node::file(&opened.path, DiskFormat::Qcow2)
+    };
+    let context = name::context(bitmap);
+    let export = QemuExport::open_marked(&image, (bitmap, context.clone())).await?;
+    let marked = export
+        .client
+        .marked(&context, Extent::new(0, export.client.size()))
+        .await;
+    marked.map_err(|source| QemuError::Nbd { source })
 }
 
-fn spec(disk: &DomainDisk, file: PathBuf) -> Result<SourceSpec, LiveError> {
-    let path = Some(file).filter(|path| path.is_absolute());
-    let path = path.ok_or_else(|| LiveError::Remote(disk.target.clone()))?;
+fn spec(disk: &DomainDisk, path: PathBuf) -> Result<SourceSpec, LiveError> {
     let format = match disk.format.as_str() {
         // As libvirt takes it.
-        "" => DiskFormat::Raw,
-        name => name.parse().map_err(|_| LiveError::Export {
-            disk: disk.target.clone(),
-            source: SourceError::Unsupported {
-                path: path.clone(),
-                why: "only QEMU reads images of its format",
-                remedy: Some("start the machine; its backups need no pause"),
-            },
-        })?,
+        "" => Ok(DiskFormat::Raw),
+        name => name.parse(),
     };
-    Ok(SourceSpec {
-        path,
-        format: Some(format),
-        allow_live: false,
-        allow_backing: true,
-    })
+    let why = match format {
+        _ if !path.is_absolute() => "it is on a server",
+        _ if disk.is_encrypted => "it is encrypted, and only QEMU has its secret",
+        _ if disk.is_sliced => "the guest sees only a slice of its image",
+        Err(_) => "only QEMU reads images of its format",
+        Ok(format) => {
+            return Ok(SourceSpec {
+                path,
+                format: Some(format),
+                allow_live: false,
+                allow_backing: true,
+            });
+        }
+    };
+    Err(only_running(disk, why))
 }
 
 #[cfg(test)]
@@ -199,6 +280,57 @@ mod tests {
             ("/vm/web.snap1".into(), Some(DiskFormat::Qcow2))
         );
         assert_eq!(spec_of("vdb").unwrap().format, Some(DiskFormat::Raw));
-        assert!(matches!(spec_of("vdc"), Err(LiveError::Remote(disk)) if disk == "vdc"));
+        assert!(matches!(spec_of("vdc"), Err(LiveError::OnlyRunning { disk, .. }) if disk == "vdc"));
+    }
+
+    #[test]
+    fn a_disk_that_qemu_decrypts_or_slices_is_refused() {
+        let source = "<source dev='/dev/vg/data'/>";
+        for (inside, why) in [
+            (format!("{source}<encryption format='luks'/>"), "encrypted"),
+            (
+                source.replace("/>", "><encryption format='luks'/></source>"),
+                "encrypted",
+            ),
+            (source.replace("/>", "><slices/></source>"), "slice"),
+        ] {
+            let domain = Domain::parse(&RUNNING.replace(source, &inside)).unwrap();
+            let error = spec(&domain.disks[1], "/dev/vg/data".into()).unwrap_err();
+            assert!(error.to_string().contains(why), "{error}");
+            assert!(error.hint().unwrap().starts_with("start the machine"));
+        }
+    }
+
+    #[test]
+    fn the_headers_must_name_the_backing_images_of_the_definition() {
+        let chain = |below: &[(&str, DiskFormat)]| {
+            let layers = [("/top", DiskFormat::Qcow2)].iter().chain(below).rev();
+            let top = layers.fold(None, |backing: Option<Node>, (path, format)| {
+                let backing = backing.map(Box::new);
+                Some(Node {
+                    backing,
+                    ..Node::file(Path::new(path), *format)
+                })
+            });
+            top.unwrap()
+        };
+        let mut disk = Domain::parse(RUNNING).unwrap().disks.remove(0);
+        disk.formats_below = vec![String::from("qcow2")];
+        let (base, more) = (("/base", DiskFormat::Qcow2), ("/more", DiskFormat::Raw));
+        for (headers, is_closed, is_same) in [
+            (&[base][..], true, true),
+            (&[base, more], false, true),
+            (&[base, more], true, false),
+            (&[], false, false),
+            (&[("/base", DiskFormat::Raw)], true, false),
+            (&[("/other", DiskFormat::Qcow2)], true, false),
+        ] {
+            disk.is_chain_closed = is_closed;
+            assert_eq!(
+                is_defined_chain(&chain(headers), &disk, &["/base".into()]),
+                is_same,
+                "{headers:?}"
+            );
+        }
     }
 }

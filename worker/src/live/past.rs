@@ -17,7 +17,7 @@ use crate::extent::{Extent, align, normalise};
 /// An earlier point, and what had changed since then on the disks of a point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Past {
-    /// The point whose checkpoint began the record.
+    /// The point whose bitmap began the record.
     pub marked: PointId,
     /// Changes by the disk's target. A disk that is not in it has no record that counts.
     pub changed: BTreeMap<String, Vec<Extent>>,

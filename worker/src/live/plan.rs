@@ -41,7 +41,7 @@ pub enum Why {
     First,
     /// The parent point does not have it.
     NewDisk,
-    /// Its format keeps no bitmaps.
+    /// The settings of the host turn bitmaps off.
     NoBitmaps,
     /// The bitmap is missing or broken.
     BitmapGone,
@@ -57,11 +57,13 @@ pub enum Why {
     Unread,
     /// The recipe of the parent point cannot be read.
     ParentUnread,
+    /// A sample differs from the parent point, although the bitmap calls it unchanged.
+    SampleDiffers,
 }
 
 impl Why {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::First,
         Self::NewDisk,
         Self::NoBitmaps,
@@ -72,6 +74,7 @@ impl Why {
         Self::Distrusted,
         Self::Unread,
         Self::ParentUnread,
+        Self::SampleDiffers,
     ];
 
     /// Its word in metrics.
@@ -87,6 +90,7 @@ impl Why {
             Self::Distrusted => "distrusted",
             Self::Unread => "unread",
             Self::ParentUnread => "parent_unread",
+            Self::SampleDiffers => "sample_differs",
         }
     }
 }
@@ -96,7 +100,7 @@ impl fmt::Display for Why {
         f.write_str(match self {
             Self::First => "it is the first backup",
             Self::NewDisk => "the last point does not have this disk",
-            Self::NoBitmaps => "images of this format do not record changes",
+            Self::NoBitmaps => "the host's settings turn the record of changes off",
             Self::BitmapGone => "the record of changes is missing or broken",
             Self::OtherImage => "another image is in this disk's place",
             Self::ImageUnknown => "the last point does not say which image it read",
@@ -104,6 +108,7 @@ impl fmt::Display for Why {
             Self::Distrusted => "the record of changes was wrong before",
             Self::Unread => "the record of changes cannot be read",
             Self::ParentUnread => "the recipe of the last point cannot be read",
+            Self::SampleDiffers => "a sample shows a change that the record of changes lacks",
         })
     }
 }
@@ -111,7 +116,7 @@ impl fmt::Display for Why {
 /// How a disk is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reading {
-    /// What changed since this checkpoint.
+    /// What a bitmap names.
     Changes {
         /// Its name.
         since: String,
@@ -130,8 +135,6 @@ pub struct DiskPlan {
     pub target: String,
     /// How it is read.
     pub reading: Reading,
-    /// Whether a new bitmap can begin on it.
-    pub is_marked: bool,
 }
 
 /// Why a disk is not in the point.
@@ -161,17 +164,6 @@ impl fmt::Display for LeftOut {
     }
 }
 
-/// On which disks a new record of changes begins with the backup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Marks {
-    /// On all whose format has records.
-    All,
-    /// Only on those that have one already.
-    Kept,
-    /// On none.
-    None,
-}
-
 /// How a machine is read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
@@ -179,37 +171,6 @@ pub struct Plan {
     pub disks: Vec<DiskPlan>,
     /// Disks that are not backed up, and why.
     pub left_out: Vec<(String, LeftOut)>,
-}
-
-impl Plan {
-    /// With new records on these disks only.
-    #[must_use]
-    pub fn with(mut self, marks: Marks) -> Self {
-        for disk in &mut self.disks {
-            match marks {
-                Marks::All => {}
-                Marks::Kept => disk.is_marked &= matches!(disk.reading, Reading::Changes { .. }),
-                Marks::None => {
-                    disk.is_marked = false;
-                    disk.reading = Reading::All { why: Why::NoBitmaps };
-                }
-            }
-        }
-        self
-    }
-
-    /// What to try if a backup with this plan does not begin; none: new records are not why.
-    ///
-    /// Images of an old version refuse records, which shows only then. One of them must not fail the others for ever. Images that have a record are not doubted: so a
-    /// failure of another kind costs no full read.
-    pub fn fewer_marks(&self) -> Option<Marks> {
-        let has_record = |disk: &DiskPlan| matches!(disk.reading, Reading::Changes { .. });
-        let is_doubtful = self.disks.iter().any(|disk| disk.is_marked && !has_record(disk));
-        is_doubtful.then(|| match self.disks.iter().any(has_record) {
-            true => Marks::Kept,
-            false => Marks::None,
-        })
-    }
 }
 
 /// What a point says about its disks, a sentence for each reason: of which ones all was read, and which ones are missing. `read`: those that were read, and why all of
@@ -250,7 +211,6 @@ pub fn plan(now: &Now, before: Option<&Before>) -> Plan {
             None => plan.disks.push(DiskPlan {
                 target: disk.target.clone(),
                 reading: reading(now, before, disk),
-                is_marked: keeps_bitmaps(disk),
             }),
         }
     }
@@ -269,18 +229,11 @@ pub(super) fn left_out(disk: &DomainDisk) -> Option<LeftOut> {
     }
 }
 
-pub(super) fn keeps_bitmaps(disk: &DomainDisk) -> bool {
-    disk.format == "qcow2"
-}
-
 fn reading(now: &Now, before: Option<&Before>, disk: &DomainDisk) -> Reading {
     let all = |why| Reading::All { why };
     let Some(before) = before else {
         return all(Why::First);
     };
-    if !keeps_bitmaps(disk) {
-        return all(Why::NoBitmaps);
-    }
     if let Some(why) = now.all {
         return all(why);
     }
@@ -301,7 +254,7 @@ fn reading(now: &Now, before: Option<&Before>, disk: &DomainDisk) -> Reading {
         return all(Why::BitmapGone);
     }
     Reading::Changes {
-        since: name::checkpoint(now.item, before.point),
+        since: name::bitmap(now.item, before.point),
     }
 }
 
@@ -339,7 +292,7 @@ mod tests {
     fn readings(plan: &Plan) -> Vec<(&str, Option<Why>)> {
         let why = |reading: &Reading| match reading {
             Reading::Changes { since } => {
-                assert_eq!(*since, name::checkpoint(ITEM, POINT));
+                assert_eq!(*since, name::bitmap(ITEM, POINT));
                 None
             }
             Reading::All { why } => Some(*why),
@@ -409,42 +362,22 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_refuses_records_does_not_fail_the_others_for_ever() {
+    fn a_disk_of_any_format_is_read_by_its_changes() {
+        let domain = Domain::parse(RUNNING).unwrap();
         let before = Before {
             point: POINT,
-            domain: Some(machine(&[("vda", "/a")]).domain),
-            disks: names(&["vda"]),
-            good: names(&["vda"]),
+            domain: Some(domain.clone()),
+            disks: names(&["vda", "vdb", "vdc"]),
+            good: names(&["vda", "vdb", "vdc"]),
         };
-        let now = machine(&[("vda", "/a"), ("vdb", "/old")]);
-        let marked = |plan: &Plan| plan.disks.iter().map(|disk| disk.is_marked).collect::<Vec<_>>();
-        let mixed = plan(&now, Some(&before));
-        assert_eq!(
-            (marked(&mixed), mixed.fewer_marks()),
-            (vec![true, true], Some(Marks::Kept))
-        );
-        let kept = mixed.with(Marks::Kept);
-        assert_eq!((marked(&kept), kept.fewer_marks()), (vec![true, false], None));
-        assert_eq!(readings(&kept), [("vda", None), ("vdb", Some(Why::NewDisk))]);
-
-        let first = plan(&now, None);
-        assert_eq!(first.fewer_marks(), Some(Marks::None));
-        assert_eq!(first.with(Marks::None).fewer_marks(), None);
-    }
-
-    #[test]
-    fn a_raw_disk_is_read_in_full_and_gets_no_bitmap() {
-        let domain = Domain::parse(RUNNING).unwrap();
         let now = Now {
             item: ITEM,
             domain,
             all: None,
         };
-        let plan = plan(&now, None);
-        let marked = plan.disks.iter().map(|disk| (disk.target.as_str(), disk.is_marked));
         assert_eq!(
-            marked.collect::<Vec<_>>(),
-            [("vda", true), ("vdb", false), ("vdc", false)]
+            readings(&plan(&now, Some(&before))),
+            [("vda", None), ("vdb", None), ("vdc", None)]
         );
     }
 

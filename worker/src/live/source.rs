@@ -1,22 +1,25 @@
 //! A disk of a running machine as it was when the backup job began, read over the job's export.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::BytesMut;
-use tresor_storage::recipe::Tree;
+use tresor_storage::bounds::SEGMENT;
+use tresor_storage::chunk::Fingerprinter;
+use tresor_storage::recipe::{Child, Tree};
 use tresor_vocabulary::causes::chain;
 
 use super::guard::steps::HANG_UP_MAX;
-use super::name::{self, SINCE};
+use super::name;
 use super::trust::{Suspicion, windows};
-use crate::backup::Changes;
+use crate::blocking::blocking;
 use crate::extent::{self, Extent};
 use crate::nbd::{NbdClient, NbdError, NbdOptions};
-use crate::qemu::{QemuError, QemuExport};
-use crate::source::{DiskFormat, DiskSource, SourceDescription, SourceError, SourceKind, Steadiness, check_range};
+use crate::qemu::QemuError;
+use crate::source::{
+    DiskFormat, DiskSource, SourceDescription, SourceError, SourceKind, Steadiness, buffer, check_range,
+};
 
 /// The longest that a request may take: the guest uses the same disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,12 +35,11 @@ pub struct LiveSource {
 }
 
 impl LiveSource {
-    /// Connects to the export of a disk, which is named after its target. `image` is for messages. `tells_changes`: its job was begun with a bitmap.
-    pub async fn open(socket: &Path, target: &str, image: &str, tells_changes: bool) -> Result<Self, SourceError> {
+    /// Connects to the export of a disk, which is named after its target. `image` is for messages.
+    pub async fn open(socket: &Path, target: &str, image: &str) -> Result<Self, SourceError> {
         let options = NbdOptions {
             export: target.to_owned(),
             timeout: REQUEST_TIMEOUT,
-            contexts: tells_changes.then(|| name::context(SINCE)).into_iter().collect(),
             ..NbdOptions::default()
         };
         let description = SourceDescription {
@@ -53,14 +55,6 @@ impl LiveSource {
         }
     }
 
-    /// What is to be read of the disk against the parent point.
-    ///
-    /// # Errors
-    /// [`SourceError::Qemu`], also if the export has no bitmap.
-    pub async fn changes(&self, parent: &Tree) -> Result<Changes, SourceError> {
-        changes(&self.client, SINCE, self, parent).await
-    }
-
     /// Closes all connections, and waits until the server has done so, too.
     ///
     /// ◆ The job must not end before: QEMU has died when its NBD server was stopped while a client was connected.
@@ -69,61 +63,73 @@ impl LiveSource {
     }
 }
 
-/// Who knows what changed on a disk since the parent point.
-pub(crate) enum Record {
-    /// The job that it is read from.
-    Job(Arc<LiveSource>),
-    /// Its image, which no machine uses now.
-    Image {
-        /// The uppermost image alone.
-        export: QemuExport,
-        bitmap: String,
-        disk: Arc<dyn DiskSource>,
-    },
+/// Reads all that a bitmap names, from an export of its own.
+pub async fn read_bitmap(socket: &Path, export: &str, bitmap: &str) -> Result<Vec<Extent>, NbdError> {
+    let context = name::context(bitmap);
+    let options = NbdOptions {
+        export: export.to_owned(),
+        timeout: REQUEST_TIMEOUT,
+        contexts: vec![context.clone()],
+        ..NbdOptions::default()
+    };
+    let client = NbdClient::connect(socket, &options).await?;
+    let marked = client.marked(&context, Extent::new(0, client.size())).await;
+    client.disconnect_within(GOODBYE_MAX).await;
+    marked
 }
 
-impl Record {
-    /// What is to be read of the disk against the parent point.
-    pub(crate) async fn changes(&self, parent: &Tree) -> Result<Changes, SourceError> {
-        match self {
-            Self::Job(source) => source.changes(parent).await,
-            Self::Image { export, bitmap, disk } => changes(&export.client, bitmap, disk.as_ref(), parent).await,
-        }
-    }
+/// What is to be read of a disk against the parent point.
+#[derive(Debug)]
+pub struct Changed {
+    /// What the record names, and what is not believed of the rest.
+    pub extents: Vec<Extent>,
+    /// The segments in which the parent point has data, in order.
+    pub parents: Vec<u64>,
 }
 
-/// What is to be read of a disk against the parent point: what the bitmap says, and what is not believed of the rest.
-///
-/// Where the parent's recipe cannot be read, the answer is [`Changes::Unknown`], and everything is read.
-async fn changes(
-    client: &NbdClient,
-    bitmap: &str,
+/// Adds to a record of changes what is not believed of it. None: the parent's recipe cannot be read.
+pub async fn changes(
+    recorded: &[Extent],
     disk: &dyn DiskSource,
     parent: &Tree,
-) -> Result<Changes, SourceError> {
-    let context = name::context(bitmap);
-    let mut all = Vec::new();
+) -> Result<Option<Changed>, SourceError> {
     let mut suspicion = Suspicion::default();
+    let mut parents = Vec::new();
     for (window, segments) in windows(disk.size()) {
-        let changed = client.marked(&context, window).await;
-        let changed = changed.map_err(|error| failed(disk.description(), error))?;
+        let first = recorded.partition_point(|extent| extent.end() <= window.offset);
+        let end = recorded.partition_point(|extent| extent.offset < window.end());
         let allocated = disk.allocated(window).await?;
-        let parents = match parent.present(segments).await {
-            Ok(found) => found.into_iter().map(|(segment, _)| segment).collect::<Vec<_>>(),
+        let known = parents.len();
+        match parent.present(segments).await {
+            Ok(found) => parents.extend(found.into_iter().map(|(segment, _)| segment)),
             Err(error) => {
                 tracing::warn!(
                     image = %disk.description().path.display(),
                     error = chain(&error),
                     "cannot read the parent's recipe; reading all of the disk"
                 );
-                return Ok(Changes::Unknown);
+                return Ok(None);
             }
-        };
-        suspicion.add(window, &allocated, &changed, &parents);
-        all.extend(changed);
+        }
+        suspicion.add(window, &allocated, &recorded[first..end], &parents[known..]);
     }
-    all.extend(suspicion.finish());
-    Ok(Changes::Only(extent::normalise(all)))
+    let extents = extent::union(recorded, &suspicion.finish());
+    Ok(Some(Changed { extents, parents }))
+}
+
+/// Compares a segment of a disk with the parent point's fingerprint of it. Without a fingerprint, nothing differs.
+pub(crate) async fn differs(
+    disk: &dyn DiskSource,
+    parent: &Tree,
+    prints: &Fingerprinter,
+    segment: u64,
+) -> Result<bool, SourceError> {
+    let Ok(Some(Child { print: Some(print), .. })) = parent.child(0, segment).await else {
+        return Ok(false);
+    };
+    let data = disk.read(segment * SEGMENT, buffer(SEGMENT as usize)).await?;
+    let prints = prints.clone();
+    Ok(blocking(move || prints.of(&data) != print).await)
 }
 
 fn failed(disk: &SourceDescription, source: NbdError) -> SourceError {

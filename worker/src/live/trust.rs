@@ -1,13 +1,19 @@
 //! A dirty bitmap can lie: what is done so that this costs reading, and never data. Pure.
 //!
 //! The known case: a disk is shrunk and grown again between two backups. Its bitmap then says "clean" where the data is gone. So clean ranges get a second look
-//! at every backup ([`Suspicion`]), and every n-th backup reads everything and compares ([`lies`]).
+//! at every backup ([`Suspicion`]). Another case is a second writer on shared storage. So every backup compares [`samples`], and every n-th one reads
+//! everything and compares ([`lies`]).
 
 use std::ops::Range;
 
 use tresor_storage::bounds::{GRAIN, SEGMENT};
 
 use crate::extent::{self, Extent};
+
+/// The share of a disk's unchanged segments that a backup compares, in percent, and their largest number. If a record misses 3 % of a large disk, that shows in
+/// six of seven backups.
+const SAMPLES_PERCENT: usize = 3;
+const SAMPLES_MAX: usize = 64;
 
 /// Gathers what is to be read of a disk although its bitmap says that nothing has changed there. Windows of the disk are added in order.
 ///
@@ -62,6 +68,19 @@ fn within(set: &[Extent], window: Extent) -> Vec<Extent> {
 fn touches(set: &[Extent], of: Extent) -> bool {
     let first = set.partition_point(|extent| extent.end() <= of.offset);
     set.get(first).is_some_and(|extent| extent.offset < of.end())
+}
+
+/// Chooses segments to compare with the parent point, spread evenly over those that have data and count as unchanged. `size` is the smaller of both disks' sizes.
+/// `draw` is random, so that each backup looks elsewhere.
+pub fn samples(parents: &[u64], changed: &[Extent], size: u64, draw: u64) -> Vec<u64> {
+    let is_clean =
+        |segment: &u64| *segment < size / SEGMENT && !touches(changed, Extent::new(segment * SEGMENT, SEGMENT));
+    let clean: Vec<u64> = parents.iter().copied().filter(is_clean).collect();
+    let count = (clean.len() * SAMPLES_PERCENT / 100).min(SAMPLES_MAX);
+    let first = draw.checked_rem(clean.len() as u64).unwrap_or(0) as usize;
+    (0..count)
+        .map(|at| clean[(first + at * clean.len() / count) % clean.len()])
+        .collect()
 }
 
 /// Where a bitmap was wrong: ranges in which a disk that was read in full differs from the parent point, and of which the bitmap names nothing. Sizes are those of
@@ -156,6 +175,19 @@ mod tests {
         // Grown from within the third segment: from there on it was read anyway.
         let grown = lies(&[segment(1), segment(2), segment(7)], &[], (2 * SEGMENT + 5, size));
         assert_eq!(grown, [segment(1)]);
+    }
+
+    #[test]
+    fn samples_cost_a_small_share_and_in_time_cover_all_unchanged_segments() {
+        let all = |count: u64| (0..count).collect::<Vec<_>>();
+        let changed = [Extent::new(7 * SEGMENT + 5, 1)];
+        for (segments, count) in [(0, 0), (30, 0), (225, 6), (100_000, SAMPLES_MAX)] {
+            assert_eq!(samples(&all(segments), &changed, segments * SEGMENT, 9).len(), count);
+        }
+        // The last segment is incomplete.
+        let seen = (0..40).flat_map(|draw| samples(&all(225), &changed, 225 * SEGMENT - 1, draw));
+        let seen: std::collections::BTreeSet<u64> = seen.collect();
+        assert!(seen.into_iter().eq((0..224).filter(|segment| *segment != 7)));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Makes images, and asks what they have.
 
 use std::os::unix::fs::FileTypeExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -49,8 +49,24 @@ pub(crate) async fn stand_on(image: &Path, below: &str) -> Result<(), QemuError>
     tool::run(PROGRAM, arguments, LOOK_TIMEOUT).await.map(drop)
 }
 
-/// The bitmaps that a qcow2 image had when it was closed last, without those that were removed since. Somebody may be using it.
-pub(crate) async fn bitmaps(image: &Path) -> Result<Vec<String>, QemuError> {
+/// What a qcow2 image has beside its disk.
+#[derive(Debug, Default)]
+pub(crate) struct Contents {
+    /// The bitmaps that it had when it was closed last, without those that were removed since.
+    pub(crate) bitmaps: Vec<String>,
+    /// One of them is marked as in use: QEMU has the image open, or was killed.
+    pub(crate) is_in_use: bool,
+    /// It has internal snapshots.
+    pub(crate) has_snapshots: bool,
+    /// Its backing file, if that is a qcow2 image, too.
+    pub(crate) backing: Option<PathBuf>,
+}
+
+/// Looks into a qcow2 image. Somebody may be using it.
+pub(crate) async fn contents(image: &Path) -> Result<Contents, QemuError> {
+    if !image.is_absolute() {
+        return Err(QemuError::Name);
+    }
     let file = image.to_owned();
     let found = blocking(move || file.metadata()).await;
     let node = Node {
@@ -65,29 +81,27 @@ pub(crate) async fn bitmaps(image: &Path) -> Result<Vec<String>, QemuError> {
         cause: Cause::Other,
     })?;
     let bitmaps = said["format-specific"]["data"]["bitmaps"].as_array();
-    let names = bitmaps
-        .into_iter()
-        .flatten()
-        .filter_map(|bitmap| bitmap["name"].as_str());
-    Ok(names.map(str::to_owned).collect())
+    let bitmaps = || bitmaps.into_iter().flatten();
+    let is_in_use = |bitmap: &Value| {
+        bitmap["flags"]
+            .as_array()
+            .is_some_and(|flags| flags.contains(&"in-use".into()))
+    };
+    let backing = said["backing-filename"].as_str().filter(|name| !name.contains(':'));
+    let backing = backing.filter(|_| said["backing-filename-format"] == "qcow2");
+    Ok(Contents {
+        bitmaps: bitmaps()
+            .filter_map(|bitmap| Some(bitmap["name"].as_str()?.to_owned()))
+            .collect(),
+        is_in_use: bitmaps().any(is_in_use),
+        has_snapshots: said["snapshots"].as_array().is_some_and(|all| !all.is_empty()),
+        backing: backing.map(|name| image.with_file_name(name)),
+    })
 }
 
-#[cfg(test)]
-#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn an_image_tells_its_bitmaps() {
-        let folder = tempfile::tempdir().unwrap();
-        let image = folder.path().join("a,b.qcow2");
-        create(&image, DiskFormat::Qcow2, 1 << 20).await.unwrap();
-        assert!(bitmaps(&image).await.unwrap().is_empty());
-        for name in ["one", "two"] {
-            let words = ["bitmap", "--add", "-f", "qcow2", image.to_str().unwrap(), name];
-            tool::run(PROGRAM, words, CREATE_TIMEOUT).await.unwrap();
-        }
-        assert_eq!(bitmaps(&image).await.unwrap(), ["one", "two"]);
-        assert!(bitmaps(&folder.path().join("none")).await.is_err());
-    }
+/// Removes a bitmap from a qcow2 image. QEMU refuses while a process of this host uses the image.
+pub(crate) async fn remove_bitmap(image: &Path, bitmap: &str) -> Result<(), QemuError> {
+    let image = image.to_str().filter(|_| image.is_absolute()).ok_or(QemuError::Name)?;
+    let words = ["bitmap", "--remove", "-f", "qcow2", "--", image, bitmap];
+    tool::run(PROGRAM, words, CREATE_TIMEOUT).await.map(drop)
 }

@@ -11,6 +11,6 @@ pub(crate) mod tool;
 
 pub(crate) use error::{Cause, QemuError};
 pub(crate) use export::{Access, QemuExport};
-pub(crate) use image::{bitmaps, create, stand_on};
+pub(crate) use image::{Contents, contents, create, remove_bitmap, stand_on};
 pub(crate) use node::{Node, VhdSize};
 pub(crate) use server::{PrivateFolder, Server, Stranger};

@@ -11,6 +11,7 @@ mod disks;
 mod edges;
 mod guarded;
 mod in_place;
+mod losses;
 mod lost;
 mod outlook;
 mod pipeline;
@@ -29,6 +30,7 @@ use crate::progress::Progress;
 use crate::sink::DiskSink;
 
 pub use disks::{DisksRequest, run_disks};
+pub use losses::losses;
 pub use outlook::outlook;
 pub use pipeline::{preview, run};
 pub use place::{

@@ -172,6 +172,7 @@ pub(super) fn spec_of(placed: &Placed<'_>, overwrite: bool) -> SinkSpec {
         size: placed.disk.root.size,
         overwrite,
         durable: true,
+        sector_size: placed.disk.sector_size,
     }
 }
 
@@ -211,6 +212,7 @@ mod tests {
             },
             source_kind: String::new(),
             source_format: String::new(),
+            sector_size: None,
         };
         Manifest {
             vault: VaultId([0; 16]),

@@ -45,6 +45,7 @@ struct Plans {
 /// A disk of a point, for clients that wait for each read.
 pub(super) struct ServedDisk {
     root: Root,
+    pub(super) sector_size: Option<u32>,
     /// Where it is read now.
     disk: RwLock<Arc<PointDisk>>,
     asking: Option<Arc<Asking>>,
@@ -68,6 +69,7 @@ impl ServedDisk {
         };
         let served = Self {
             root,
+            sector_size: None,
             disk: RwLock::new(Arc::new(PointDisk::new(reader, root))),
             asking,
             plans: Mutex::new(Plans {
@@ -206,6 +208,10 @@ async fn is_lasting(disk: &PointDisk, error: &tresor_storage::Error) -> bool {
 impl Exported for ServedDisk {
     fn size(&self) -> u64 {
         self.root.size
+    }
+
+    fn sector_size(&self) -> Option<u32> {
+        self.sector_size
     }
 
     async fn read(&self, offset: u64, length: u64) -> Result<Vec<Piece>, ExportError> {

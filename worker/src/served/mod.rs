@@ -135,9 +135,9 @@ pub(crate) async fn disks(reader: &VaultReader, point: &Manifest) -> Vec<Arc<dyn
     let reader = Arc::new(reader.another_with_room(OWN_ROOM));
     let mut disks: Vec<Arc<dyn Exported>> = Vec::with_capacity(point.disks.len());
     for disk in &point.disks {
-        disks.push(Arc::new(
-            ServedDisk::new(Arc::clone(&reader), disk.root, None, None).await,
-        ));
+        let mut served = ServedDisk::new(Arc::clone(&reader), disk.root, None, None).await;
+        served.sector_size = disk.sector_size;
+        disks.push(Arc::new(served));
     }
     disks
 }

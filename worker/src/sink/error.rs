@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use tresor_vocabulary::failure::Kind;
 
 use crate::qemu::QemuError;
-use crate::source::{DiskFormat, SourceError, io_kind};
+use crate::source::{DiskFormat, ENCRYPTED, SourceError, io_kind};
 
 /// Why a disk could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -195,7 +195,11 @@ impl SinkError {
             }
             Self::Size { .. } => Some("restore to a target of the disk's size, or to a new file"),
             Self::Qemu { source, .. } => source.hint(),
-            Self::Image { source } if matches!(**source, SourceError::Cut { .. }) => {
+            Self::Image { source } if matches!(**source, SourceError::Unsupported { why: ENCRYPTED, .. }) => Some(
+                "restore to a new file, and copy that into the image with `qemu-img convert -n` and the image's secret",
+            ),
+            // The remedies of the source are about backups.
+            Self::Image { source } if matches!(**source, SourceError::Cut { .. } | SourceError::Unsupported { .. }) => {
                 Some("use --overwrite instead of --in-place")
             }
             Self::Image { source } => source.hint(),

@@ -18,7 +18,7 @@ use super::{DiskSink, Extent, SinkError, SinkSpec, above, check_range, clone, lo
 use crate::blocking::blocking;
 use crate::nbd::NbdError;
 use crate::qemu::{self, Access, Node, QemuError, QemuExport, VhdSize};
-use crate::source::{Chain, DiskFormat, SourceError, examine, in_use};
+use crate::source::{Chain, DiskFormat, SourceError, examine, in_use, widen_sectors};
 
 /// The largest VHD (2040 GiB): sectors are numbered by 32 bits.
 const VHD_MAX: u64 = 2040 << 30;
@@ -34,6 +34,8 @@ pub(super) struct ImageSink {
     size: u64,
     durable: bool,
     is_zeroed: bool,
+    /// The image is a new VHDX that gets sectors of 4 KiB when QEMU has closed it.
+    widens: bool,
     export: QemuExport,
     writeback: Arc<Writeback>,
     /// The file itself, for the page cache's and the disk's sake.
@@ -86,7 +88,11 @@ impl ImageSink {
             ));
         }
         let warnings = new.warnings.clone();
-        Self::new(spec, export, file, Some(new), warnings)
+        let sink = Self::new(spec, export, file, Some(new), warnings)?;
+        Ok(Self {
+            widens: spec.has_wide_sectors(),
+            ..sink
+        })
     }
 
     /// Writes to a clone of an image that is there, which takes its place. What the image has besides its disk stays, such as snapshots.
@@ -146,6 +152,7 @@ impl ImageSink {
             size: spec.size,
             durable: spec.durable,
             is_zeroed: new.is_some(),
+            widens: false,
             export,
             writeback: Arc::default(),
             file: Arc::new(file),
@@ -171,6 +178,11 @@ impl ImageSink {
         }
         // Some formats write their tables at the very end.
         self.export.close().await.map_err(|source| failed(&self.path, source))?;
+        if self.widens {
+            let file = Arc::clone(&self.file);
+            let widened = blocking(move || widen_sectors(&file)).await;
+            widened.map_err(|source| SinkError::from_io("write", &self.path, source))?;
+        }
         self.closed.store(true, Ordering::Release);
         Ok(())
     }

@@ -45,6 +45,8 @@ pub struct SinkSpec {
     pub overwrite: bool,
     /// Finishes only when everything is on the disk, and lets few dirty pages gather on the way. Without it the system writes when it likes.
     pub durable: bool,
+    /// Bytes of a logical sector, if known. Only a new VHDX records them.
+    pub sector_size: Option<u32>,
 }
 
 impl SinkSpec {
@@ -56,7 +58,13 @@ impl SinkSpec {
             size,
             overwrite: false,
             durable: true,
+            sector_size: None,
         }
+    }
+
+    /// Whether a new image gets sectors of 4 KiB.
+    pub(crate) fn has_wide_sectors(&self) -> bool {
+        self.format() == DiskFormat::Vhdx && self.sector_size == Some(4096) && self.size.is_multiple_of(4096)
     }
 
     /// The format in which it is written.

@@ -37,9 +37,19 @@ impl DiskFormat {
 
     /// By extension: `.qcow2 .vhdx .vhd .vpc .vmdk`, in any case; everything else is raw.
     ///
-    /// No other ending may ever choose a format. Some items have disks called `.vdi` or `.avhdx` that were stored as raw ones from the start.
+    /// No other ending may ever choose a format here. Some items have disks called `.vdi` or `.avhdx` that were stored as raw ones from the start.
     pub fn of_path(path: &Path) -> Self {
         Self::named_by(path).unwrap_or(Self::Raw)
+    }
+
+    /// The format of a disk that no item has yet, by the endings that [`Self::of_path`] must leave alone. The item then names that format.
+    pub fn of_new_disk(path: &Path) -> Option<Self> {
+        match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
+            "avhdx" => Some(Self::Vhdx),
+            "avhd" => Some(Self::Vhd),
+            "vdi" => Some(Self::Vdi),
+            _ => None,
+        }
     }
 
     /// The format that the extension names, if it names one.

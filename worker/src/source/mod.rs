@@ -31,7 +31,8 @@ pub use error::SourceError;
 pub(crate) use error::io_kind;
 pub(crate) use first_sector::first_sector;
 pub use format::{DiskFormat, UnknownFormat, other_by_name};
-pub(crate) use header::qcow2::EXTENSION_FILLED;
+pub(crate) use header::qcow2::{DATA_FILE, ENCRYPTED, EXTENSION_FILLED};
+pub(crate) use hyperv::widen_sectors;
 use image::ImageSource;
 pub(crate) use image::{Chain, examine};
 pub use likeness::Likeness;
@@ -188,6 +189,11 @@ pub trait DiskSource: Send + Sync + 'static {
     /// What it is.
     fn description(&self) -> &SourceDescription;
 
+    /// Bytes of a logical sector as the guest sees it, if the image or the machine says so.
+    fn sector_size(&self) -> Option<u32> {
+        None
+    }
+
     /// Extents inside `within` that may hold something else than zeros: ascending, disjoint, none adjacent. Everything else reads as zeros.
     ///
     /// `within` is cut at the disk's end. Costs a few calls per extent: ask for large ranges (a GiB) at once.
@@ -234,6 +240,10 @@ trait Direct: Send + Sync + 'static {
     fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError>;
     fn steadiness(&self) -> Result<Steadiness, SourceError>;
 
+    fn sector_size(&self) -> Option<u32> {
+        None
+    }
+
     fn is_cached(&self) -> bool {
         false
     }
@@ -256,6 +266,10 @@ impl<D: Direct> DiskSource for DirectSource<D> {
 
     fn description(&self) -> &SourceDescription {
         &self.description
+    }
+
+    fn sector_size(&self) -> Option<u32> {
+        self.disk.sector_size()
     }
 
     async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {

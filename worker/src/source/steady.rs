@@ -85,6 +85,27 @@ impl Watched {
         (self.first.device, self.first.inode)
     }
 
+    /// A text that differs after any later write to the file. None for a device, and for a file that was written to just now: on a file system with coarse times,
+    /// the next write could get the same time.
+    pub(crate) fn stamp(&self) -> Option<String> {
+        const SETTLED_SECONDS: i64 = 3;
+        let Look {
+            device,
+            inode,
+            size,
+            modified,
+            changed,
+            ..
+        } = self.first;
+        let is_settled = jiff::Timestamp::now().as_second() - changed.0 >= SETTLED_SECONDS;
+        (self.kind == FileType::RegularFile && is_settled).then(|| {
+            format!(
+                "{device}:{inode}:{size}:{}.{}:{}.{}",
+                modified.0, modified.1, changed.0, changed.1
+            )
+        })
+    }
+
     /// Compares with how it looked when it was opened.
     pub(crate) fn steadiness(&self) -> Result<Steadiness, SourceError> {
         let failed = |source| SourceError::from_io("look at", &self.path, source);

@@ -129,6 +129,7 @@ impl OldHome {
             item_name: String::from("web"),
             disks: vec![BackupDisk {
                 follows: None,
+                sector_size: None,
                 name: String::from("vda"),
                 source: source::open(&SourceSpec::new(disk)).await.unwrap(),
                 changes: Changes::Unknown,

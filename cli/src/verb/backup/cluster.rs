@@ -28,7 +28,7 @@ use crate::verb::hosts::settle_disks;
 use crate::verb::job::{Finished, finish, wait};
 use crate::verb::limit::own_rule;
 use crate::verb::machine;
-use crate::verb::places::{parse_placed_disks, wire_disks};
+use crate::verb::places::{name_formats, parse_placed_disks, wire_disks};
 use crate::verb::shown::{how_read, some};
 use crate::verb::vault::{has_other_main, make_ready};
 
@@ -228,10 +228,19 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
         request.item = args.item.as_deref().or(name).unwrap_or_default().to_owned();
         check_item_name(&request.item).map_err(|error| CliError::usage(error.to_string()))?;
         if let Some(text) = &args.machine {
+            let named = machine::named(app, cluster, text).await?;
+            if args.item.is_none()
+                && cluster.find_item(&request.item, &request.vault).await?.is_none()
+                && let Some(item) = machine::item_of(cluster, &named, &request.vault).await?
+            {
+                app.screen
+                    .note(&human::plain(&format!("machine {text} is item {item}")));
+                request.item = item;
+            }
             request.spec = Some(ItemSpec {
                 name: request.item.clone(),
                 vault: request.vault.clone(),
-                machine: Some(machine::named(app, cluster, text).await?),
+                machine: Some(named),
                 ..Default::default()
             });
         }
@@ -240,7 +249,7 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
     let placed = parse_placed_disks(&args.disks, args.worker.as_deref())?;
     request.item = item_name(args.item.as_deref(), &placed.there)?;
     let (host, disks) = settle_disks(cluster, placed).await?;
-    let spec = ItemSpec {
+    let mut spec = ItemSpec {
         name: request.item.clone(),
         vault: request.vault.clone(),
         host,
@@ -249,7 +258,9 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
         allow_backing: args.allow_backing,
         ..Default::default()
     };
-    if !is_known(app, cluster, &request, &spec, args.item.is_some()).await?
+    let known = cluster.find_item(&request.item, &request.vault).await?;
+    name_formats(&mut spec.disks, known.as_ref().and_then(|item| item.spec.as_ref()));
+    if !is_known(app, cluster, known, &spec, args.item.is_some()).await?
         && cluster.is_of_home()
         && app.settings.vault.origin != Origin::Default
     {
@@ -272,11 +283,11 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
 async fn is_known(
     app: &App,
     cluster: &Cluster,
-    request: &StartBackupRequest,
+    known: Option<Item>,
     spec: &ItemSpec,
     is_named: bool,
 ) -> Result<bool, CliError> {
-    let Some(known) = cluster.find_item(&request.item, &request.vault).await? else {
+    let Some(known) = known else {
         return Ok(false);
     };
     let Item {

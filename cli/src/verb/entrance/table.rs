@@ -138,7 +138,9 @@ fn cells(verb: &Verb) -> Cells<'_> {
         Verb::Cluster(_) => CALLS,
         Verb::Coordinator(CoordinatorVerb::Start(_)) => APART,
         Verb::Coordinator(_) => CALLS,
-        Verb::Worker(WorkerVerb::Start(_) | WorkerVerb::Guard | WorkerVerb::Serve) => APART,
+        Verb::Worker(
+            WorkerVerb::Start(_) | WorkerVerb::Clean(_) | WorkerVerb::Hook | WorkerVerb::Guard | WorkerVerb::Serve,
+        ) => APART,
         Verb::Worker(_) => CALLS,
         Verb::Limit(LimitVerb::Set(_)) => (COMMAND, State, ByTheWay, Unnamed, Fails),
         Verb::Limit(_) => CALLS,

@@ -68,9 +68,17 @@ async fn open(app: &App, point: &str, args: &OpenFilesArgs) -> Result<(Point, Op
 
 /// What helps if a file is missing: it may be on a disk that was not opened.
 fn note_locked(app: &App, volumes: &[Volume]) {
+    for volume in volumes.iter().filter(|volume| volume.is_locked) {
+        if let Some(problem) = &volume.problem {
+            app.screen.say(&human::plain(&format!(
+                "warning: {} cannot be opened: {problem}",
+                volume.name
+            )));
+        }
+    }
     let locked: Vec<&str> = volumes
         .iter()
-        .filter(|volume| volume.is_locked)
+        .filter(|volume| volume.is_locked && volume.problem.is_none())
         .map(|volume| volume.name.as_str())
         .collect();
     if !locked.is_empty() {

@@ -115,7 +115,11 @@ async fn unprotect(app: &App, args: ItemUnprotectArgs) -> Result<Answer, CliErro
         ..Default::default()
     };
     let item = cluster.unprotect_item(request).await;
-    let item = ItemShown::from(item.doing(|| format!("could not unprotect item {name}"))?);
+    let item = item.doing(|| format!("could not unprotect item {name}"))?;
+    if cluster.is_of_home() {
+        Box::pin(super::machine::after_unprotect(app, &item)).await;
+    }
+    let item = ItemShown::from(item);
     Ok(app.screen.answer(&item, || {
         human::plain(&format!(
             "{} is no longer backed up; its points in vault {} stay",

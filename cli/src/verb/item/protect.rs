@@ -18,7 +18,7 @@ use crate::screen::Answer;
 use crate::verb::disks::{NamedDisk, why_no_disk};
 use crate::verb::hosts::{settle_disks, settle_path};
 use crate::verb::machine;
-use crate::verb::places::{check_absolute, parse_place, parse_placed_disks, wire_disks};
+use crate::verb::places::{check_absolute, name_formats, parse_place, parse_placed_disks, wire_disks};
 
 /// Refuses what a new home cannot protect, because it does not know any item yet.
 pub(crate) fn check(args: &ItemProtectArgs) -> Result<(), CliError> {
@@ -245,10 +245,13 @@ async fn spec(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<Ite
         }
     }
     // An item that exists keeps the way in which its disks are read.
-    if cluster.is_of_home() && cluster.find_item(&args.item, &app.cluster_vault(None)).await?.is_none() {
+    let known = cluster.find_item(&args.item, &app.cluster_vault(None)).await?;
+    let mut wired = wire_disks(&disks, &args.formats)?;
+    name_formats(&mut wired, known.as_ref().and_then(|item| item.spec.as_ref()));
+    if cluster.is_of_home() && known.is_none() {
         // The node's worker is on this host but may not run now, so look here. In a cluster a worker looks.
-        for disk in &disks {
-            look(disk, args.formats.of(&disk.name))?;
+        for (disk, wired) in disks.iter().zip(&wired) {
+            look(disk, wired.format.parse().ok())?;
         }
     }
     Ok(ItemSpec {
@@ -258,7 +261,7 @@ async fn spec(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<Ite
         host,
         worker_labels: args.worker_labels.into_iter().collect(),
         labels: args.labels.into_iter().collect(),
-        disks: wire_disks(&disks, &args.formats)?,
+        disks: wired,
         allow_live: args.allow_live,
         allow_backing: args.allow_backing,
         machine: None,

@@ -83,7 +83,13 @@ pub(in crate::verb) async fn run(app: &App, args: ItemDiscoverArgs) -> Result<An
 
 /// Waits until the worker of a home, which has just begun, tells of the machines that are here.
 async fn wait_for_own(app: &App, cluster: &Cluster) {
-    let Some(hypervisor) = app.settings.machines.hypervisor().filter(|_| cluster.is_of_home()) else {
+    let Some(hypervisor) = app
+        .settings
+        .machines
+        .of_home()
+        .hypervisor()
+        .filter(|_| cluster.is_of_home())
+    else {
         return;
     };
     let Ok(here) = hypervisor.machines().await else { return };

@@ -1,9 +1,10 @@
 //! Machines of libvirt: how they are named, which there are, and what protects new ones.
 
+mod clean;
 mod discover;
 mod rule;
 
-use tresor_proto::v1::MachineSpec;
+use tresor_proto::v1::{ItemSpec, ListItemsRequest, ListMachinesRequest, MachineSpec};
 use tresor_vocabulary::ids::MachineId;
 use tresor_worker::WorkerError;
 use tresor_worker::live::LiveError;
@@ -15,6 +16,7 @@ use crate::args::MachineArgs;
 use crate::cluster::Cluster;
 use crate::error::{CliError, Doing as _};
 
+pub(super) use clean::{after_unprotect, hook, run as clean};
 pub(super) use discover::run as discover;
 pub(super) use rule::run as rule;
 
@@ -35,30 +37,58 @@ pub(super) async fn named(app: &App, cluster: &Cluster, text: &str) -> Result<Ma
         });
     }
     // The node of a home learns of machines from its worker, which may not run now.
-    let Some(hypervisor) = app.settings.machines.hypervisor() else {
+    let Some(hypervisor) = app.settings.machines.of_home().hypervisor() else {
         return Err(CliError::usage_hint(
-            "this home's settings name no connection to libvirt",
-            "set `uri` in [machines] of config.toml, for instance to \"qemu:///system\"",
+            "this home has no connection to libvirt",
+            "start libvirt, and run the command as root or in the group libvirt; or set `uri` in [machines] of config.toml",
         ));
     };
-    let machine = find(&hypervisor, text).await;
+    Ok(MachineSpec {
+        uuid: here(&hypervisor, text).await?.to_string(),
+        ..Default::default()
+    })
+}
+
+/// The machine of this host with a name or a UUID.
+async fn here(hypervisor: &dyn Hypervisor, text: &str) -> Result<MachineId, CliError> {
+    let machine = find(hypervisor, text).await;
     let machine = machine.doing(|| format!("could not look for machine {text}"))?;
-    match machine {
-        Some(machine) => Ok(MachineSpec {
-            uuid: machine.to_string(),
-            ..Default::default()
-        }),
-        None => Err(CliError::usage_hint(
+    machine.ok_or_else(|| {
+        CliError::usage_hint(
             format!("there is no machine {text} on this host"),
             "`virsh list --all` shows the machines",
-        )),
+        )
+    })
+}
+
+/// The item that protects a machine in a vault, whatever its name. Somebody may have renamed the machine.
+pub(super) async fn item_of(cluster: &Cluster, spec: &MachineSpec, vault: &str) -> Result<Option<String>, CliError> {
+    let mut uuids = vec![spec.uuid.clone()];
+    if spec.uuid.is_empty() {
+        let seen = cluster
+            .machines(ListMachinesRequest::default(), None)
+            .await?
+            .rows
+            .into_iter();
+        let seen = seen.filter(|seen| seen.name == spec.name && (spec.host.is_empty() || seen.worker == spec.host));
+        uuids = seen.map(|seen| seen.uuid).collect();
     }
+    let [uuid] = &uuids[..] else { return Ok(None) };
+    let items = cluster.items(ListItemsRequest::default(), None).await?.rows;
+    let mut protected = items
+        .into_iter()
+        .filter(|item| item.protected)
+        .filter_map(|item| item.spec);
+    let is_it = |item: &ItemSpec| {
+        item.machine.as_ref().is_some_and(|machine| machine.uuid == *uuid) && (vault.is_empty() || item.vault == vault)
+    };
+    Ok(protected.find(is_it).map(|item| item.name))
 }
 
 async fn find(hypervisor: &dyn Hypervisor, name: &str) -> Result<Option<MachineId>, WorkerError> {
     for machine in hypervisor.machines().await.map_err(LiveError::from)? {
         let definition = hypervisor.domain(machine).await.map_err(LiveError::from)?;
-        if Domain::of(&definition).is_ok_and(|domain| domain.name == name) {
+        if name == machine.to_string() || Domain::of(&definition).is_ok_and(|domain| domain.name == name) {
             return Ok(Some(machine));
         }
     }

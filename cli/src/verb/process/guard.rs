@@ -16,7 +16,8 @@ use crate::signals::Interrupts;
 
 pub(crate) async fn run(app: &App) -> Result<Answer, CliError> {
     let stream = socket_of_worker("workers start their guards themselves")?;
-    let machines = &app.settings.machines;
+    // Only a worker that uses libvirt asks for a machine of it.
+    let machines = app.settings.machines.or_system();
     let libvirt = machines
         .hypervisor()
         .map(|virsh| Arc::new(virsh) as Arc<dyn Hypervisor>);

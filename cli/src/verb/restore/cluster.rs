@@ -218,14 +218,16 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
 
 fn text(shown: &RestoreShown) -> String {
     let machine = shown.machine.as_ref().map(|name| format!("; defined machine {name}"));
+    // The server of a machine that starts at once reads the data, and the job does not count them.
+    let read = (shown.bytes_read > 0 || machine.is_none()).then(|| format!(", {} read", human::size(shown.bytes_read)));
     human::plain(&format!(
-        "restored {} of point {} to {}:{}: {} of disk, {} read, in {}{}",
+        "restored {} of point {} to {}:{}: {} of disk{}, in {}{}",
         shown.item.as_deref().unwrap_or("all"),
         shown.point,
         shown.host,
         shown.path,
         human::size(shown.bytes_logical),
-        human::size(shown.bytes_read),
+        read.unwrap_or_default(),
         human::elapsed(shown.elapsed_ms),
         machine.unwrap_or_default()
     ))

@@ -14,6 +14,7 @@ use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::failure::Kind;
 use tresor_worker::WorkerError;
 use tresor_worker::home::{self, OpenVault};
+use tresor_worker::live::saved;
 use tresor_worker::progress::Progress;
 use tresor_worker::restore::{self, Damage, DisksRequest, Existing, Placed, RestoreOutcome, merge_gap};
 
@@ -80,6 +81,14 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     }
     restore::refuse_wrong_names(&vault.reader, &work).await?;
     restore::refuse_wrong_targets(&work, existing)?;
+    if let Some(libvirt) = app.settings.machines.of_home().hypervisor() {
+        Box::pin(saved::refuse_their_disks(&libvirt, &work))
+            .await
+            .map_err(WorkerError::from)?;
+    }
+    for warning in restore::losses(&vault.reader, manifest, (&work, existing), false).await {
+        app.screen.say(&format!("warning: {}", human::plain(&warning)));
+    }
     note(app, args, to, manifest).await;
     restore::make_folder(&work, to).map_err(|source| WorkerError::Sink {
         disk: work.first().map_or_else(String::new, |work| work.disk.name.clone()),
@@ -267,7 +276,11 @@ async fn preview(
     existing: Existing,
 ) -> Result<Answer, CliError> {
     let planned = restore::outlook(&vault.reader, manifest, work, to, existing, merge_gap(&vault.url));
-    let planned = Box::pin(planned).await;
+    let mut planned = Box::pin(planned).await;
+    if let Ok(plan) = &mut planned {
+        plan.warnings
+            .extend(restore::losses(&vault.reader, manifest, (work, existing), false).await);
+    }
     let planned = planned.doing(|| format!("could not plan the restore of {}", manifest.item_name));
     let of = plan::Of {
         point: manifest.point.to_string(),

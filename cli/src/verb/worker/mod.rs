@@ -81,6 +81,8 @@ pub(crate) async fn run(app: &App, verb: WorkerVerb) -> Result<Answer, CliError>
         WorkerVerb::Undrain { name } => drain::undrain(app, &name).await,
         WorkerVerb::Endpoints { name } => endpoints::run(app, name.as_deref()).await,
         WorkerVerb::Remove(args) => remove(app, args).await,
+        WorkerVerb::Clean(args) => Box::pin(super::machine::clean(app, &args)).await,
+        WorkerVerb::Hook => Box::pin(super::machine::hook(app)).await,
         WorkerVerb::Guard => Box::pin(super::process::guard::run(app)).await,
         WorkerVerb::Serve => Box::pin(super::process::serve::run(app)).await,
     }

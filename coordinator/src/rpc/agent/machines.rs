@@ -16,7 +16,7 @@ use crate::state::command::Work;
 
 /// Machines that one worker tells of: more than any host runs.
 const MACHINES_MAX: usize = 10_000;
-/// What is kept of a machine's metadata, entries; and of the items whose checkpoints it has.
+/// What is kept of a machine's metadata, entries; and of the items whose bitmaps it has.
 const METADATA_MAX: usize = 64;
 const MARKS_MAX: usize = 256;
 /// How long a call waits for other jobs of a group. The worker then asks again.
@@ -77,7 +77,7 @@ fn next_word(next: Option<Next>) -> &'static str {
 }
 
 impl AgentService {
-    /// Takes which machines a worker sees, and says which checkpoints are of no use any more.
+    /// Takes which machines a worker sees, and says which bitmaps are of no use any more.
     pub(super) async fn report_machines(
         &self,
         worker: WorkerId,
@@ -91,7 +91,7 @@ impl AgentService {
         }
         let machines = machines.iter().map(seen);
         let machines: BTreeMap<MachineId, Seen> = machines.collect::<Result<_, _>>()?;
-        // ◆ An old state would call checkpoints useless that a newer one needs.
+        // ◆ An old state would call bitmaps useless that a newer one needs.
         self.services.handle.barrier().await?;
         self.check_life(worker, life)?;
         // In the order of the node's task: the state first.

@@ -95,7 +95,7 @@ pub struct SeenMachine {
     pub disks: u32,
     /// What its definition says about it, for rules.
     pub metadata: BTreeMap<String, String>,
-    /// Items whose checkpoints it has.
+    /// Items whose bitmaps it has.
     pub marked_by: BTreeSet<ItemId>,
 }
 

@@ -157,6 +157,7 @@ async fn open_disks(specs: Vec<(String, SourceSpec)>, pace: &Pace) -> Result<Vec
         };
         disks.push(BackupDisk {
             follows: None,
+            sector_size: None,
             name,
             source: paced_source(source, pace.clone()),
             changes: Changes::Unknown,

@@ -14,6 +14,7 @@ use futures::future::{BoxFuture, join_all};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
+use tresor_storage::bounds::SEGMENT;
 use tresor_storage::index::ChunkIndex;
 use tresor_storage::manifest::Manifest;
 use tresor_storage::recipe::Tree;
@@ -21,7 +22,7 @@ use tresor_storage::vault::VaultReader;
 use tresor_storage::vault::claim::ListedClaim;
 use tresor_storage::vault::naming::check_item_name;
 use tresor_vocabulary::causes::chain;
-use tresor_vocabulary::ids::{MachineId, PointId};
+use tresor_vocabulary::ids::{MachineId, PointId, random_bytes};
 
 use super::{Done, backup as of_files};
 use crate::WorkerError;
@@ -36,19 +37,22 @@ use crate::agent::together::{Checked, MachineControl, Together, how_read};
 use crate::agent::vaults::JobVault;
 use crate::backup::{self, BackupDisk, BackupRequest, Changes, Engine, Shares, Steering, WhenRead, attachments};
 use crate::blocking::lock;
-use crate::extent::{self, Extent};
+use crate::extent;
 use crate::limits::paced_source;
+use crate::live::attached::{DEFINITION, PAST, RUNNING, STAMPS};
 use crate::live::bare::Bare;
 use crate::live::domain::Domain;
 use crate::live::guard::steps::HOLD_MAX;
 use crate::live::hypervisor::State;
-use crate::live::job::{Attended, DEFINITION, LiveDisk, LiveJob, PAST, Prepared, RUNNING, Wanted};
+use crate::live::job::{Attended, LiveDisk, LiveJob, Prepared, Record, Wanted};
 use crate::live::look::Parent;
 use crate::live::past::Past;
-use crate::live::plan::{Marks, Why};
-use crate::live::{LiveConfig, LiveError, MachineConfig, off};
+use crate::live::plan::Why;
+use crate::live::source::Changed;
+use crate::live::{LiveConfig, LiveError, MachineConfig, off, source, trust};
 use crate::metrics::CHANGES;
 use crate::slots::Routed;
+use crate::source::DiskSource;
 
 /// How long other machines of a group are waited for while no guest is held. The leader gives up before.
 const MEET_MAX: Duration = Duration::from_secs(600);
@@ -61,13 +65,13 @@ struct Machine {
     config: MachineConfig,
     /// The point that is to be made.
     point: PointId,
-    /// Where new records of changes begin.
-    marks: Marks,
     parent: Option<Manifest>,
     /// The machine as the parent point has it.
     before: Option<Domain>,
     /// What that point says of the record of changes, if the machine was off.
     past: Option<Past>,
+    /// What its image files looked like then.
+    stamps: String,
     harmed: Vec<PointId>,
     routed: Option<Routed>,
     index: Arc<dyn ChunkIndex>,
@@ -159,16 +163,22 @@ impl Machine {
                 Some(parent) => (definition(&reader, parent).await, past(&reader, parent).await),
                 None => (None, None),
             };
+            let mut stamps = String::new();
+            if let Some(parent) = &parent
+                && let Ok(Some(file)) = attachments::read(&reader, parent, STAMPS).await
+            {
+                stamps = String::from_utf8_lossy(&file).into_owned();
+            }
             Ok(Self {
                 work: work.clone(),
                 how: how.clone(),
                 id,
                 config,
                 point: PointId::random(),
-                marks: Marks::All,
                 parent,
                 before,
                 past,
+                stamps,
                 harmed,
                 routed,
                 index,
@@ -188,8 +198,8 @@ impl Machine {
                 manifest,
                 domain: self.before.as_ref(),
                 past: self.past.as_ref(),
+                stamps: &self.stamps,
             }),
-            marks: self.marks,
         }
     }
 
@@ -286,24 +296,7 @@ fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, Begun> {
             }
         }
         let (mut live, lost) = Party::meet(job, running, resting, moment).await;
-        let mut again = Vec::new();
-        for (mut machine, error) in lost {
-            match error {
-                LiveError::NoRecords { marks, .. } => {
-                    machine.marks = marks;
-                    // ◆ No name of a record is used twice, and the first try may have left one.
-                    machine.point = PointId::random();
-                    again.push(machine);
-                }
-                error => failed.push((machine, error)),
-            }
-        }
-        if !again.is_empty() {
-            tracing::info!("trying again with fewer new records of changes");
-            let (more, lost) = Party::meet(job, again, Vec::new(), None).await;
-            live.extend(more);
-            failed.extend(lost);
-        }
+        failed.extend(lost);
         // Those that run are read first: their scratch files grow.
         live.sort_by_key(|(_, live)| live.is_off);
         (live, failed)
@@ -521,21 +514,30 @@ impl With<'_> {
             let pace = job.vaults.limits.disks();
             let (mut disks, mut read, mut checked) = (Vec::new(), Vec::new(), Vec::new());
             let mut past = machine.wanted().parent.map(|parent| Past::new(parent.marked()));
+            let mut bytes_sampled = 0;
             for disk in &live.disks {
-                let changes = self.changes(machine, disk).await;
-                if let (Some(past), Ok((changes, _))) = (&mut past, &changes) {
-                    past.add(&disk.name, changes, disk.source.size());
-                }
-                let (changes, why) = match changes {
-                    Ok((changes, parent)) if machine.how.read_all.is_some() => {
-                        checked.push(Checked {
-                            disk: disk.name.clone(),
-                            parent,
-                            changes,
-                        });
-                        (Changes::Unknown, Some(Why::Due))
+                let source = paced_source(Arc::clone(&disk.source), pace.clone());
+                let (changes, why) = match self.changes(machine, disk).await {
+                    Ok((changed, parent)) => {
+                        if let (Some(past), Ok(Record::Bitmap(_))) = (&mut past, &disk.record) {
+                            past.add(&disk.name, &changed.extents, source.size());
+                        }
+                        let why = match machine.how.read_all {
+                            Some(_) => Some(Why::Due),
+                            None => {
+                                self.sample(source.as_ref(), (&changed, &parent), &mut bytes_sampled)
+                                    .await
+                            }
+                        };
+                        let changes = changed.extents;
+                        if why.is_some() {
+                            let disk = disk.name.clone();
+                            checked.push(Checked { disk, parent, changes });
+                            (Changes::Unknown, why)
+                        } else {
+                            (Changes::Only(changes), None)
+                        }
                     }
-                    Ok((changes, _)) => (Changes::Only(changes), None),
                     Err(why) => (Changes::Unknown, Some(why)),
                 };
                 job.metrics.machines.disks.add(why.map_or(CHANGES, Why::word));
@@ -543,7 +545,8 @@ impl With<'_> {
                 read.push((disk.name.clone(), why));
                 disks.push(BackupDisk {
                     name: disk.name.clone(),
-                    source: paced_source(Arc::clone(&disk.source), pace.clone()),
+                    source,
+                    sector_size: disk.sector_size,
                     changes,
                     follows: machine.follows(disk),
                 });
@@ -564,6 +567,8 @@ impl With<'_> {
                 read,
                 left_out: live.left_out.clone(),
                 warnings: live.warnings.clone(),
+                lacks: live.attached.lacks.clone(),
+                bytes_sampled,
                 checked,
                 nodes: Arc::clone(&machine.reader) as _,
                 metrics: Arc::clone(&job.metrics),
@@ -577,7 +582,7 @@ impl With<'_> {
                 helpers: Vec::new(),
                 damage: Arc::clone(&self.vault.damage),
             };
-            let mut files = live.files.clone();
+            let mut files = live.attached.files.clone();
             if let Some(past) = past.filter(|past| live.is_off && !past.changed.is_empty()) {
                 files.push((PAST.to_owned(), past.to_string().into()));
             }
@@ -609,24 +614,49 @@ impl With<'_> {
     }
 
     /// What is to be read of a disk against the parent point; or why that is all of it.
-    async fn changes(&self, machine: &Machine, disk: &LiveDisk) -> Result<(Vec<Extent>, Arc<Tree>), Why> {
-        let record = disk.record.as_ref().map_err(|why| *why)?;
-        let parent = machine.parents_disk(&disk.name, self.vault).ok_or(Why::NewDisk)?;
-        match record.changes(&parent).await {
-            Ok(Changes::Only(changes)) => {
-                // What had changed when the parent point was made, if the record is older than that.
+    async fn changes(&self, machine: &Machine, disk: &LiveDisk) -> Result<(Changed, Arc<Tree>), Why> {
+        let recorded = match disk.record.as_ref().map_err(|why| *why)? {
+            Record::Bitmap(recorded) => {
+                // What had changed when the parent point was made, if the bitmap is older than that.
                 let past = machine.past.as_ref().and_then(|past| past.changed.get(&disk.name));
-                Ok((extent::union(&changes, past.map_or(&[][..], Vec::as_slice)), parent))
+                extent::union(recorded, past.map_or(&[][..], Vec::as_slice))
             }
-            Ok(Changes::Unknown) => Err(Why::ParentUnread),
+            Record::Untouched => Vec::new(),
+        };
+        let parent = machine.parents_disk(&disk.name, self.vault).ok_or(Why::NewDisk)?;
+        match source::changes(&recorded, disk.source.as_ref(), &parent).await {
+            Ok(changed) => Ok((changed.ok_or(Why::ParentUnread)?, parent)),
             Err(error) => {
-                tracing::warn!(
-                    disk = disk.name,
-                    error = chain(&error),
-                    "cannot read the record of changes of a disk"
-                );
+                let error = chain(&error);
+                tracing::warn!(disk = disk.name, error, "cannot check the record of changes of a disk");
                 Err(Why::Unread)
             }
         }
+    }
+
+    /// Compares some unchanged segments with the parent point, and adds their size to `bytes`. Answers why all of the disk has to be read, if it has to.
+    async fn sample(
+        &self,
+        disk: &dyn DiskSource,
+        (changed, parent): (&Changed, &Tree),
+        bytes: &mut u64,
+    ) -> Option<Why> {
+        let prints = self.vault.vault.fingerprinter().ok()?;
+        let size = disk.size().min(parent.root().size);
+        for segment in trust::samples(
+            &changed.parents,
+            &changed.extents,
+            size,
+            u64::from_le_bytes(random_bytes()),
+        ) {
+            *bytes += SEGMENT;
+            match source::differs(disk, parent, &prints, segment).await {
+                Ok(false) => {}
+                Ok(true) => return Some(Why::SampleDiffers),
+                // The full read reports what is wrong with the disk.
+                Err(_) => return Some(Why::Unread),
+            }
+        }
+        None
     }
 }

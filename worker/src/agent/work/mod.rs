@@ -33,7 +33,7 @@ use super::port::{Outcome, Work};
 use crate::source::{DiskFormat, SourceSpec};
 
 pub(super) use claim::{vault_error, withdraw_claim};
-pub(super) use restore::place_of;
+pub(super) use restore::{place_of, refuse_saved};
 pub use verify::verify_report;
 
 /// How an attempt ended well.

@@ -21,8 +21,8 @@ use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::Stage;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
-use crate::live::LiveError;
 use crate::live::anew::Anew;
+use crate::live::{LiveConfig, LiveError, saved};
 use crate::restore::{
     self, DisksRequest, Existing, Placed, RestoreOutcome, Target, choose_disks, make_folder, merge_gap, place_disks,
     refuse_wrong_names, refuse_wrong_targets,
@@ -39,10 +39,18 @@ pub(in crate::agent) fn place_of(work: &RestoreWork) -> Result<(PathBuf, Option<
     if work.machine.is_some() {
         // A folder, also for one disk.
         to.push("");
-        // Only these images record changes, which later backups read.
+        // Only these images have snapshots, and can keep bitmaps.
         format = format.or(Some(DiskFormat::Qcow2));
     }
     Ok((to, format))
+}
+
+/// Refuses the disks of a saved machine, if this worker uses libvirt.
+pub(in crate::agent) async fn refuse_saved(config: Option<&LiveConfig>, placed: &[Placed<'_>]) -> Result<(), JobError> {
+    if let Some(hypervisor) = config.and_then(|config| config.hypervisor.as_deref()) {
+        Box::pin(saved::refuse_their_disks(hypervisor, placed)).await?;
+    }
+    Ok(())
 }
 
 /// Restores all disks or none: what was restored of a damaged point would be in the way of the next attempt.
@@ -70,6 +78,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
     let disks = choose_disks(&manifest, &names)?;
     let placed = place_disks(disks, &to, format);
     refuse_wrong_targets(&placed, existing)?;
+    refuse_saved(job.machines.as_ref(), &placed).await?;
     // Usually the recipe's hints lead to every chunk. If a backup stored lost data again elsewhere, the index knows the new place.
     let reader = Arc::new(VaultReader::new(Arc::clone(&vault.vault), index).led_by(moves));
     let anew = match &work.machine {
@@ -106,7 +115,8 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
     let outcomes = Box::pin(restored).await?;
     let mut counts = Counts::default();
     let mut disks = Vec::with_capacity(placed.len());
-    let mut warnings = Vec::new();
+    let mut warnings = restore::losses(&reader, &manifest, (&placed, existing), anew.is_some()).await;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for (placed, outcome) in placed.iter().zip(outcomes) {
         warnings.extend(outcome.warnings);
         counts.bytes_read += outcome.bytes_fetched;

@@ -30,7 +30,7 @@ use crate::live::bare::Bare;
 use crate::live::hypervisor::Hypervisor;
 use crate::live::now::{self, Moving, NOTES, Step};
 use crate::live::{LiveConfig, LiveError, MachineConfig};
-use crate::restore::{Existing, Placed, choose_disks, lacking, place_disks};
+use crate::restore::{Existing, Placed, choose_disks, lacking, losses, place_disks};
 use crate::served::orders::Listen;
 use crate::source::DiskFormat;
 
@@ -74,12 +74,14 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
         if job.stop.cause() == Some(StopCause::Cancelled) && moving.abandon().await? {
             job.processes.release(&process)?;
             job.processes.end(process, Word::End).await;
+            let _ = std::fs::remove_file(&start.socket);
         }
         return Err(error);
     }
     // ◆ Only here the point is let go. The notes stay until the log knows that the job has ended: without them, the next attempt would take the disks for somebody else's.
     job.processes.release(&process)?;
     job.processes.stop(&process, Word::End).await;
+    let _ = std::fs::remove_file(&start.socket);
     Ok(start.report(&moving, warnings))
 }
 
@@ -207,10 +209,12 @@ impl<'a> Start<'a> {
     async fn prepare(&self, moving: &mut Moving) -> Result<Vec<String>, JobError> {
         let (reader, point) = self.open().await?;
         let placed = self.place(&point)?;
+        let mut warnings = losses(&reader, &point, (&placed, Existing::Refuse), self.libvirt.is_some()).await;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let Some(config) = self.libvirt.clone() else {
             moving.make_images(&reader, &placed).await?;
             moving.prepared(moving.machine())?;
-            return Ok(Vec::new());
+            return Ok(warnings);
         };
         let target = MachineTarget {
             // It is started when later attempts know of it.
@@ -221,7 +225,7 @@ impl<'a> Start<'a> {
         let anew = Anew::new(config, &reader, &point, target, &self.folder, true).await?;
         moving.make_images(&reader, &placed).await?;
         let machine = anew.machine();
-        let warnings = anew.define(moving.images(), Some(moving)).await?;
+        warnings.extend(anew.define(moving.images(), Some(moving)).await?);
         moving.prepared(machine)?;
         Ok(warnings)
     }

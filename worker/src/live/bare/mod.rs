@@ -1,4 +1,4 @@
-//! A QEMU that runs by itself, behind the port that libvirt stands behind, too. It has no definition, no checkpoints beside its bitmaps, and no guest agent that we
+//! A QEMU that runs by itself, behind the port that libvirt stands behind, too. It has no definition, and no guest agent that we
 //! know of.
 //!
 //! Its backup is no job, but a filter above each disk. Before the guest overwrites something, the filter copies it to a scratch image. ◆ If the scratch image is full or
@@ -6,7 +6,7 @@
 
 mod qmp;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -53,6 +53,7 @@ struct Device {
     size: u64,
     is_read_only: bool,
     is_removable: bool,
+    is_encrypted: bool,
 }
 
 impl Bare {
@@ -144,6 +145,7 @@ impl Layer {
                 size: image["image"]["virtual-size"].as_u64()?,
                 is_read_only: image["ro"] == true,
                 is_removable: found["removable"] == true,
+                is_encrypted: image["encrypted"] == true,
             })
         };
         self.devices.iter().filter_map(device).collect()
@@ -154,13 +156,6 @@ impl Layer {
         let mut disks = self.disks().into_iter();
         let disk = disks.find(|disk| pull::file(&disk.image) == image);
         disk.ok_or_else(|| QmpError::Refused(format!("the machine does not have {image}")))
-    }
-
-    /// The bitmaps of a node, and whether each is whole.
-    fn bitmaps(&self, node: &str) -> BTreeMap<String, bool> {
-        let bitmaps = self.node(node).and_then(|found| found["dirty-bitmaps"].as_array());
-        let bitmap = |bitmap: &Value| Some((bitmap["name"].as_str()?.to_owned(), bitmap["inconsistent"] != true));
-        bitmaps.into_iter().flatten().filter_map(bitmap).collect()
     }
 
     /// Our nodes, with their files.
@@ -219,10 +214,7 @@ fn ordered<'a>(order: &'a Element, attribute: &'static str, value: &'static str)
 
 /// What begins a backup: until all filters are in their places, until the server runs, and the exports. The machine has to stand still until the first part is done, so that
 /// all disks have one moment.
-///
-/// ◆ On each disk the new mark begins before the filter, and the record until then is copied after it. So whatever the guest writes is in one of both records at
-/// least.
-fn beginning(disks: &[Device], backup: &Element, checkpoint: Option<&Element>) -> Result<[Vec<Order>; 3], QmpError> {
+fn beginning(disks: &[Device], backup: &Element) -> Result<[Vec<Order>; 3], QmpError> {
     let lacks = |what: &str| QmpError::Broken(format!("the order has no {what}"));
     let found = |target: &str| {
         let disk = disks.iter().find(|disk| disk.target == target);
@@ -232,18 +224,7 @@ fn beginning(disks: &[Device], backup: &Element, checkpoint: Option<&Element>) -
     let socket = socket.ok_or_else(|| lacks("socket"))?;
     let job = Path::new(socket).file_name().and_then(|name| name.to_str());
     let job = job.ok_or_else(|| lacks("socket"))?;
-    let action = |kind: &str, data: Value| json!({ "type": kind, "data": data });
     let (mut first, mut then) = (Vec::new(), Vec::new());
-    if let Some(checkpoint) = checkpoint {
-        let mark = checkpoint.child("name").map(Element::text);
-        let mark = mark.ok_or_else(|| lacks("name"))?;
-        let mut marks = Vec::new();
-        for (target, _) in ordered(checkpoint, "checkpoint", "bitmap") {
-            let bitmap = json!({ "node": found(target)?.node, "name": mark, "persistent": true });
-            marks.push(action("block-dirty-bitmap-add", bitmap));
-        }
-        first.push(("transaction", json!({ "actions": marks })));
-    }
     let (mut filters, mut exports) = (Vec::new(), Vec::new());
     for (number, (target, order)) in ordered(backup, "backup", "yes").into_iter().enumerate() {
         let disk = found(target)?;
@@ -284,15 +265,7 @@ fn beginning(disks: &[Device], backup: &Element, checkpoint: Option<&Element>) -
             "blockdev-add",
             json!({ "driver": "snapshot-access", "node-name": moment, "file": filter }),
         ));
-        let mut export = json!({ "type": "nbd", "id": format!("{OURS}{target}"), "node-name": moment, "name": target });
-        if let Some(since) = order.attribute("incremental") {
-            // A copy that does not go on: what is exported must not change any more.
-            let copy = json!({ "node": moment, "name": name::SINCE, "disabled": true });
-            let bitmaps = json!([{ "node": disk.node, "name": since }]);
-            let merge = json!({ "node": moment, "target": name::SINCE, "bitmaps": bitmaps });
-            then.extend([("block-dirty-bitmap-add", copy), ("block-dirty-bitmap-merge", merge)]);
-            export["bitmaps"] = json!([name::SINCE]);
-        }
+        let export = json!({ "type": "nbd", "id": format!("{OURS}{target}"), "node-name": moment, "name": target });
         exports.push(("block-export-add", export));
     }
     first.extend(filters);
@@ -381,23 +354,48 @@ impl Hypervisor for Bare {
         let found = self.run("look at the machine's disks", async {
             let mut qmp = self.connect().await?;
             let name = qmp.ask("query-name", json!({})).await?;
-            Ok((name, Layer::look(&mut qmp).await?))
-        });
-        let (name, layer) = found.await?;
-        let name = name["name"].as_str().map_or_else(|| machine.to_string(), str::to_owned);
-        let disks = layer.disks().into_iter().fold(Element::new("devices"), |all, device| {
-            let kind = if device.is_removable { "cdrom" } else { "disk" };
-            let mut disk = Element::new("disk")
-                .with("type", "file")
-                .with("device", kind)
-                .holding(Element::new("driver").with("type", device.format))
-                .holding(Element::new("source").with("file", device.image))
-                .holding(Element::new("target").with("dev", device.target));
-            if device.is_read_only {
-                disk = disk.holding(Element::new("readonly"));
+            // Any disk may use any of the threads.
+            let has_io_thread = !qmp.list("query-iothreads").await?.is_empty();
+            let mut disks = Vec::new();
+            for disk in Layer::look(&mut qmp).await?.disks() {
+                let property = json!({ "path": disk.place, "property": "logical_block_size" });
+                // Not every device has that property.
+                let sector_size = qmp.ask("qom-get", property).await.ok().and_then(|size| size.as_u64());
+                disks.push((disk, sector_size));
             }
-            all.holding(disk)
+            Ok((name, has_io_thread, disks))
         });
+        let (name, has_io_thread, disks) = found.await?;
+        let name = name["name"].as_str().map_or_else(|| machine.to_string(), str::to_owned);
+        let disks = disks
+            .into_iter()
+            .fold(Element::new("devices"), |all, (device, sector_size)| {
+                let kind = if device.is_removable { "cdrom" } else { "disk" };
+                let mut driver = Element::new("driver").with("type", device.format);
+                if has_io_thread {
+                    driver.set("iothread", "1");
+                }
+                let mut disk = Element::new("disk")
+                    .with("type", "file")
+                    .with("device", kind)
+                    .holding(driver)
+                    .holding(
+                        Element::new("source")
+                            .with("file", device.image)
+                            .with("node", device.node),
+                    )
+                    .holding(Element::new("target").with("dev", device.target));
+                if let Some(size) = sector_size.filter(|size| *size > 512) {
+                    disk = disk.holding(Element::new("blockio").with("logical_block_size", size.to_string()));
+                }
+                if device.is_encrypted {
+                    disk = disk.holding(Element::new("encryption").with("format", "luks"));
+                }
+                if device.is_read_only {
+                    disk = disk.holding(Element::new("readonly"));
+                }
+                all.holding(disk)
+            });
         Ok(Element::new("domain")
             .with("type", "qemu")
             .holding(Element::new("name").saying(name))
@@ -446,11 +444,11 @@ impl Hypervisor for Bare {
         })
     }
 
-    async fn begin(&self, _: MachineId, backup: &Element, checkpoint: Option<&Element>) -> Result<(), HypervisorError> {
+    async fn begin(&self, _: MachineId, backup: &Element) -> Result<(), HypervisorError> {
         self.run("begin the backup", async {
             let mut qmp = self.connect().await?;
             let disks = Layer::look(&mut qmp).await?.disks();
-            let [first, then, exports] = beginning(&disks, backup, checkpoint)?;
+            let [first, then, exports] = beginning(&disks, backup)?;
             let begun = async {
                 carry_out(&mut qmp, first).await?;
                 if qmp.ask("query-status", json!({})).await?["running"] == true {
@@ -493,7 +491,7 @@ impl Hypervisor for Bare {
         .await
     }
 
-    async fn freeze(&self, _: MachineId, _: &[String]) -> Result<u32, HypervisorError> {
+    async fn freeze(&self, _: MachineId, _: &[String], _: Duration) -> Result<u32, HypervisorError> {
         Err(HypervisorError::Refused {
             doing: "freeze the file systems",
             why: String::from("only libvirt tells where the guest agent is"),
@@ -504,47 +502,9 @@ impl Hypervisor for Bare {
         Ok(0)
     }
 
-    async fn checkpoints(&self, _: MachineId) -> Result<Vec<String>, HypervisorError> {
-        let nodes = self.run("list the machine's checkpoints", async {
-            let mut qmp = self.connect().await?;
-            Layer::look(&mut qmp).await
-        });
-        let layer = nodes.await?;
-        let disks = layer.disks();
-        let names = disks.iter().flat_map(|disk| layer.bitmaps(&disk.node).into_keys());
-        Ok(names.collect::<BTreeSet<_>>().into_iter().collect())
-    }
-
-    /// Nothing is kept of it: the bitmaps are the checkpoint.
-    async fn redefine(&self, _: MachineId, checkpoint: &Element) -> Result<(), HypervisorError> {
-        let mark = checkpoint.child("name").map(Element::text).unwrap_or_default();
-        self.run("look for a checkpoint", async {
-            let mut qmp = self.connect().await?;
-            let layer = Layer::look(&mut qmp).await?;
-            let disks = layer.disks();
-            for (target, _) in ordered(checkpoint, "checkpoint", "bitmap") {
-                let disk = disks.iter().find(|disk| disk.target == target);
-                let is_whole = disk.is_some_and(|disk| layer.bitmaps(&disk.node).get(&mark) == Some(&true));
-                if !is_whole {
-                    return Err(QmpError::Refused(format!("disk {target} has no whole bitmap {mark}")));
-                }
-            }
-            Ok(())
-        })
-        .await
-    }
-
-    async fn forget(&self, _: MachineId, checkpoint: &str) -> Result<(), HypervisorError> {
-        self.run("remove a checkpoint", async {
-            let mut qmp = self.connect().await?;
-            let layer = Layer::look(&mut qmp).await?;
-            for disk in layer.disks() {
-                if layer.bitmaps(&disk.node).contains_key(checkpoint) {
-                    let bitmap = json!({ "node": disk.node, "name": checkpoint });
-                    qmp.ask("block-dirty-bitmap-remove", bitmap).await?;
-                }
-            }
-            Ok(())
+    async fn monitor(&self, _: MachineId, command: &str, arguments: Value) -> Result<Value, HypervisorError> {
+        self.run("send a command to QEMU", async {
+            self.connect().await?.ask(command, arguments).await
         })
         .await
     }

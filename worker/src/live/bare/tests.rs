@@ -108,12 +108,11 @@ impl Daemon {
     }
 }
 
-fn plan(reading: Reading) -> Plan {
+fn plan() -> Plan {
     Plan {
         disks: vec![DiskPlan {
             target: String::from("vda"),
-            reading,
-            is_marked: true,
+            reading: Reading::All { why: Why::First },
         }],
         left_out: Vec::new(),
     }
@@ -176,25 +175,21 @@ async fn take_apart(qmp: &mut Qmp) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn a_backup_shows_its_moment_and_leaves_nothing_behind_but_its_mark() {
+async fn a_backup_shows_its_moment_and_leaves_nothing_behind() {
     let daemon = Daemon::new();
     let folder = daemon.folder.path();
     let mut qmp = daemon.connect().await;
-    let since = |mark: &str| Reading::Changes { since: mark.to_owned() };
-    let readings = [
-        ("one", Reading::All { why: Why::First }, true),
-        ("two", since("one"), true),
-        ("three", since("none"), false),
-    ];
-    for (number, (mark, reading, can_begin)) in (1..).zip(readings) {
-        let (plan, draw) = (plan(reading), [number; 8]);
+    for (number, can_begin) in (1..).zip([true, true, false]) {
+        let (plan, draw, mark) = (plan(), [number; 8], format!("backup {number}"));
         let socket = name::socket_path(folder, draw).unwrap();
         let backup = orders::backup(&plan, MachineId([1; 16]), &socket, folder, draw);
-        let checkpoint = orders::checkpoint(&plan, mark);
         let disks = look(&mut qmp).await.disks();
         assert_eq!((disks[0].root.as_str(), disks[0].node.as_str()), ("disk", "disk"));
-        let [first, mut then, exports] = beginning(&disks, &backup, checkpoint.as_ref()).unwrap();
+        let [first, mut then, exports] = beginning(&disks, &backup).unwrap();
         then.extend(exports);
+        if !can_begin {
+            then.insert(1, ("no-such-command", json!({})));
+        }
         carry_out(&mut qmp, played(first)).await.unwrap();
         let begun = carry_out(&mut qmp, played(then)).await;
         assert_eq!(begun.is_ok(), can_begin, "{mark}: {begun:?}");
@@ -214,7 +209,7 @@ async fn a_backup_shows_its_moment_and_leaves_nothing_behind_but_its_mark() {
             // The guest writes a number, and the backup shows what was there before.
             let guest = guest(&mut qmp, &socket).await;
             guest.write(0, vec![Bytes::from(vec![number; 4096])]).await.unwrap();
-            let source = LiveSource::open(&socket, "vda", "", number > 1).await.unwrap();
+            let source = LiveSource::open(&socket, "vda", "").await.unwrap();
             let read = source.read(0, BytesMut::zeroed(4096)).await.unwrap();
             assert!(read.iter().all(|byte| *byte == number - 1), "{mark}");
             source.hang_up().await;
@@ -232,7 +227,6 @@ async fn a_backup_shows_its_moment_and_leaves_nothing_behind_but_its_mark() {
         let files = std::fs::read_dir(folder).unwrap();
         let mut files = files.map(|file| file.unwrap().file_name().into_string().unwrap());
         assert!(!files.any(|file| file.ends_with(".scratch")), "{mark}");
-        assert!(layer.bitmaps("disk").contains_key(mark));
     }
 }
 
@@ -250,15 +244,15 @@ async fn a_full_scratch_file_ends_the_backup_and_fails_no_write_of_the_guest() {
     before.disconnect().await;
     qmp.ask("nbd-server-stop", json!({})).await.unwrap();
 
-    let (plan, draw) = (plan(Reading::All { why: Why::First }), [1; 8]);
+    let (plan, draw) = (plan(), [1; 8]);
     let socket = name::socket_path(folder, draw).unwrap();
     let backup = orders::backup(&plan, MachineId([1; 16]), &socket, folder, draw);
     let disks = look(&mut qmp).await.disks();
-    let [first, then, exports] = beginning(&disks, &backup, None).unwrap();
+    let [first, then, exports] = beginning(&disks, &backup).unwrap();
     for orders in [cramped(first), then, exports] {
         carry_out(&mut qmp, played(orders)).await.unwrap();
     }
-    let source = LiveSource::open(&socket, "vda", "", false).await.unwrap();
+    let source = LiveSource::open(&socket, "vda", "").await.unwrap();
     let read = source.read(0, BytesMut::zeroed(4096)).await.unwrap();
     assert!(read.iter().all(|byte| *byte == 1));
 

@@ -129,13 +129,9 @@ fn log_release(held: &Held) {
             freeze: Ok(frozen),
             thaw: Ok(thawed),
         } => tracing::info!(frozen, thawed, "the file systems of the guest were frozen and thawed"),
-        How::Frozen { freeze, thaw } => {
-            tracing::warn!(
-                ?freeze,
-                ?thaw,
-                "could not freeze the file systems of the guest as asked"
-            );
-        }
+        How::Frozen { thaw: Err(why), .. } => tracing::warn!(why, "could not thaw the file systems of the guest"),
+        // The line that the guest was not held has said why.
+        How::Frozen { freeze: Err(_), .. } => {}
         How::Suspended => tracing::info!("the machine stood still, and goes on"),
         How::Free => tracing::info!("the guest was not held, as the item says"),
     }

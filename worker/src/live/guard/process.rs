@@ -40,6 +40,10 @@ const ORDERS_MAX: Duration = Duration::from_secs(20);
 const LOCK_MAX: Duration = Duration::from_secs(5);
 /// How often whose a job is is asked, before one without a known socket counts as another's.
 const ASKED_MAX: u32 = 3;
+/// How long a freeze may take. On Linux it has no limit of its own, and guests short of memory took hours.
+const FREEZE_MAX: Duration = Duration::from_secs(10);
+/// The same on Windows. Its agent first waits for all VSS writers, and then up to 60 seconds more. The guest's writes go on meanwhile.
+const FREEZE_WINDOWS_MAX: Duration = Duration::from_secs(120);
 
 /// Looks after a machine for the worker at the other end of `stream`, until there is nothing left to look after. When `stop` is cancelled, the backup ends early,
 /// and all else is done first.
@@ -65,7 +69,7 @@ pub async fn run(
     };
     let told = begun.as_ref().map(|_| ()).map_err(Clone::clone);
     wire::write(&mut writer, &told).await?;
-    let Ok((hypervisor, (_lock, backup, checkpoint))) = begun else {
+    let Ok((hypervisor, (_lock, backup))) = begun else {
         return Ok(());
     };
     let (events, heard) = mpsc::channel(EVENTS_MAX);
@@ -75,7 +79,6 @@ pub async fn run(
         free: watch(&orders.scratch),
         orders,
         backup,
-        checkpoint,
         hypervisor,
         hooks,
         events,
@@ -84,14 +87,12 @@ pub async fn run(
     Ok(())
 }
 
-/// The lock of the machine, and both orders for the hypervisor.
-type Begun = (Lock, Element, Option<Element>);
+/// The lock of the machine, and the order for the hypervisor.
+type Begun = (Lock, Element);
 
 async fn begin(orders: &Orders) -> Result<Begun, String> {
     let unreadable = |error| format!("the guard cannot read its orders: {}", chain(&error));
     let backup = Element::parse(&orders.backup).map_err(unreadable)?;
-    let checkpoint = orders.checkpoint.as_deref().map(Element::parse).transpose();
-    let checkpoint = checkpoint.map_err(unreadable)?;
     let place = orders.place();
     let asked = Instant::now();
     let lock = loop {
@@ -108,7 +109,7 @@ async fn begin(orders: &Orders) -> Result<Begun, String> {
         }
     };
     remove_leftovers(&orders.scratch, orders.machine);
-    Ok((lock, backup, checkpoint))
+    Ok((lock, backup))
 }
 
 /// Removes scratch files of jobs of the machine that ended with their host or their hypervisor. ◆ Whoever has the lock knows that no job uses them.
@@ -167,7 +168,6 @@ fn watch(folder: &Path) -> Arc<Free> {
 struct Guard {
     orders: Orders,
     backup: Element,
-    checkpoint: Option<Element>,
     hypervisor: Arc<dyn Hypervisor>,
     hooks: PathBuf,
     free: Arc<Free>,
@@ -227,7 +227,7 @@ impl Guard {
                 Event::Let(let_go.await.map_err(|error| chain(&error)))
             }
             Action::Begin => {
-                let begun = self.hypervisor.begin(machine, &self.backup, self.checkpoint.as_ref());
+                let begun = self.hypervisor.begin(machine, &self.backup);
                 Event::Begun(begun.await.map_err(|error| chain(&error)))
             }
             Action::Resume => {
@@ -258,16 +258,32 @@ impl Guard {
     async fn hold(&self) -> Result<u32, NotHeld> {
         let machine = self.orders.machine;
         let hold = self.orders.order.hold;
-        // Whoever was asked is let go again and again, also if no agent answers. So nobody is asked who cannot hear it.
-        if hold == Hold::Freeze && !self.has_agent().await {
-            return Err(NotHeld {
-                why: String::from("the guest agent is not connected"),
-                is_doubtful: false,
-                was_asked: false,
-            });
-        }
+        // ◆ Whoever was asked is let go again and again. So nobody is asked who cannot hear it, or whom somebody else holds.
+        let unasked = |why: &str| NotHeld {
+            why: why.to_owned(),
+            is_doubtful: false,
+            was_asked: false,
+        };
         let held = match hold {
-            Hold::Freeze => self.hypervisor.freeze(machine, &self.orders.mounts).await,
+            Hold::Freeze if !self.has_agent().await => return Err(unasked("the guest agent is not connected")),
+            Hold::Freeze => {
+                let guest = self.hypervisor.guest(machine).await;
+                if guest.is_frozen {
+                    return Err(unasked(
+                        "another program holds them frozen; if none does, run `virsh domfsthaw`",
+                    ));
+                }
+                let usual = if guest.is_windows {
+                    FREEZE_WINDOWS_MAX
+                } else {
+                    FREEZE_MAX
+                };
+                let limit = self.orders.freeze_max.unwrap_or(usual);
+                self.hypervisor.freeze(machine, &self.orders.mounts, limit).await
+            }
+            Hold::Suspend if matches!(self.hypervisor.state(machine).await, Ok(State::Paused(_))) => {
+                return Err(unasked("somebody else has paused the machine"));
+            }
             Hold::Suspend => self.hypervisor.suspend(machine).await.map(|()| 1),
             Hold::Nothing => Ok(0),
         };

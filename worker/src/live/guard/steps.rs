@@ -3,6 +3,7 @@
 //! Two things go on side by side: the guest is held and let go (`Grip`), and the job begins, runs and ends (`Work`). What always holds:
 //!
 //! 1. After a freeze was tried, a thaw follows, also if the freeze failed: a late one can still come. It is tried until it succeeds, or the machine is off.
+//!    No freeze is tried on a guest that another program has frozen, so that freeze stays.
 //! 2. A guest is held for [`HOLD_MAX`] at most, whoever is slow.
 //! 3. A job ends only after the worker has hung up, is gone, or did not react. QEMU has died when its server was stopped under a client.
 //! 4. Only our own job is ended, and only after a look has said that it is ours.

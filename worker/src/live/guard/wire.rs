@@ -28,9 +28,10 @@ pub(crate) struct Orders {
     /// The mount points to freeze; none: all.
     pub(crate) mounts: Vec<String>,
     pub(crate) hook: Option<HookOrder>,
-    /// The hypervisor's order to begin the job, and that for the mark which begins with it, as XML.
+    /// The longest that the freeze may take; none: it depends on the guest's system.
+    pub(crate) freeze_max: Option<Duration>,
+    /// The hypervisor's order to begin the job, as XML.
     pub(crate) backup: String,
-    pub(crate) checkpoint: Option<String>,
     /// The socket in that order, by which the job is known again.
     pub(crate) socket: String,
     /// Where the scratch files are.
@@ -95,7 +96,7 @@ mod tests {
             mounts: vec![String::from("/srv")],
             hook: None,
             backup: String::from("<domainbackup>\n</domainbackup>"),
-            checkpoint: None,
+            freeze_max: None,
             socket: String::from("/d/tresor-01"),
             scratch: PathBuf::from("/d"),
             qmp: Some(PathBuf::from("/d/qmp")),

@@ -178,6 +178,7 @@ async fn plan_by_hand(folder: &Path) -> Result<Moving, WorkerError> {
         },
         source_kind: String::new(),
         source_format: String::new(),
+        sector_size: None,
     };
     let disks = ["vda", "vdb"].map(disk);
     let placed = place_disks(disks.iter().collect(), folder, Some(DiskFormat::Qcow2));

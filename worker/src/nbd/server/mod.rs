@@ -49,6 +49,11 @@ pub trait Exported: Send + Sync + 'static {
     /// Its bytes. They do not change.
     fn size(&self) -> u64;
 
+    /// Bytes of a logical sector as its guest sees it, if known.
+    fn sector_size(&self) -> Option<u32> {
+        None
+    }
+
     /// Reads exactly so many bytes. They are on the disk.
     async fn read(&self, offset: u64, length: u64) -> Result<Vec<Piece>, ExportError>;
 

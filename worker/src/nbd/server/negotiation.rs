@@ -30,6 +30,8 @@ pub(super) struct Negotiation<'a> {
     exports: &'a [Export],
     /// Nothing is told before TLS has begun.
     needs_tls: bool,
+    /// TLS has begun.
+    has_tls: bool,
     has_no_zeroes: bool,
     is_structured: bool,
     /// The export whose holes it wants to hear of.
@@ -41,9 +43,18 @@ impl<'a> Negotiation<'a> {
         Self {
             exports,
             needs_tls,
+            has_tls: false,
             has_no_zeroes,
             is_structured: false,
             holes_of: None,
+        }
+    }
+
+    /// After the TLS handshake. Whoever knows TLS wants no zeros.
+    pub(super) fn within_tls(exports: &'a [Export]) -> Self {
+        Self {
+            has_tls: true,
+            ..Self::new(exports, false, true)
         }
     }
 
@@ -143,7 +154,7 @@ impl<'a> Negotiation<'a> {
                     return Ok(None);
                 }
                 if wants {
-                    reply(OptionAnswer::MetaContext, &wire::context());
+                    reply(OptionAnswer::MetaContext, &wire::context(sets));
                 }
                 if wants && sets {
                     self.holes_of = Some(export);
@@ -151,6 +162,7 @@ impl<'a> Negotiation<'a> {
                 reply(OptionAnswer::Ack, &[]);
             }
             ClientOption::List | ClientOption::StructuredReply => reply(OptionAnswer::Invalid, &[]),
+            ClientOption::StartTls if self.has_tls => reply(OptionAnswer::Invalid, &[]),
             ClientOption::StartTls | ClientOption::Unknown => reply(OptionAnswer::Unsupported, &[]),
         }
         Ok(None)
@@ -216,6 +228,16 @@ mod tests {
         assert_eq!(replies, [0x8000_0005, 0x8000_0005, 1]);
         assert_eq!(ended, Ok(Some(Agreed::StartTls)));
         assert!(said(true, &[(ClientOption::ExportName, b"vda".to_vec())]).1.is_err());
+    }
+
+    #[test]
+    fn a_second_starttls_is_invalid_and_a_listed_context_has_no_id() {
+        let mut reply = Vec::new();
+        let answered = Negotiation::within_tls(&[]).answer((5, ClientOption::StartTls), &[], &mut reply);
+        assert!(matches!(answered, Ok(None)));
+        assert_eq!(reply[12..16], (OptionAnswer::Invalid as u32).to_be_bytes());
+        assert_eq!(wire::context(false)[..4], [0; 4]);
+        assert_ne!(wire::context(true)[..4], [0; 4]);
     }
 
     #[test]

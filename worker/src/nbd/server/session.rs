@@ -56,8 +56,7 @@ pub(super) async fn negotiate_again(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     exports: &[Export],
 ) -> io::Result<Agreed> {
-    // Whoever knows TLS wants no zeros.
-    agree(stream, Negotiation::new(exports, false, true)).await
+    agree(stream, Negotiation::within_tls(exports)).await
 }
 
 async fn agree(
@@ -281,7 +280,7 @@ async fn answer(export: &Export, chosen: Chosen, request: Request) -> Parts {
         }
         Command::Flush => wire::simple(request.cookie, None).into(),
         Command::Write | Command::Change => refused(Errno::Permission, "a backup does not change"),
-        Command::Unknown | Command::Disconnect => refused(Errno::Unsupported, "this server does not know that"),
+        Command::Unknown | Command::Disconnect => refused(Errno::Invalid, "this server does not know that"),
     }
 }
 

@@ -174,9 +174,10 @@ pub(super) fn export_name_reply(size: u64, flags: u16, has_no_zeroes: bool) -> V
     [&size.to_be_bytes()[..], &flags.to_be_bytes(), zeroes].concat()
 }
 
-/// The payload of a `META_CONTEXT` reply.
-pub(super) fn context() -> Vec<u8> {
-    [&CONTEXT.to_be_bytes()[..], BASE_ALLOCATION].concat()
+/// The payload of a `META_CONTEXT` reply. A context that is only listed has the id 0.
+pub(super) fn context(is_set: bool) -> Vec<u8> {
+    let id = if is_set { CONTEXT } else { 0 };
+    [&id.to_be_bytes()[..], BASE_ALLOCATION].concat()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -240,7 +241,6 @@ pub(super) enum Errno {
     /// It cannot be read.
     Io = 5,
     Invalid = 22,
-    Unsupported = 95,
 }
 
 /// The head of a simple reply.
@@ -345,7 +345,7 @@ mod tests {
         let sizes = client::BlockSizes { min: 1, max: BLOCK_MAX };
         assert_eq!(client::info(&blocks).unwrap(), client::Info::BlockSizes(sizes));
         assert_eq!(
-            client::meta_context(&context()).unwrap(),
+            client::meta_context(&context(true)).unwrap(),
             (CONTEXT, client::BASE_ALLOCATION)
         );
 

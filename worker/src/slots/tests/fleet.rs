@@ -537,6 +537,7 @@ impl Fleet {
             item_name: String::from("vm"),
             disks: vec![BackupDisk {
                 follows: None,
+                sector_size: None,
                 name: String::from("vda"),
                 source,
                 changes: Changes::Unknown,

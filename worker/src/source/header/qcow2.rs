@@ -5,6 +5,10 @@ use super::{Backing, Facts, HeaderError, be32, be64, mendable};
 /// The header, its extensions and the name of the backing file lie in the first cluster, of at most 2 MiB.
 pub(super) const HEAD_MAX: usize = 2 << 20;
 
+/// Why an image is not read that a running machine can read.
+pub(crate) const ENCRYPTED: &str = "it is encrypted by QEMU";
+pub(crate) const DATA_FILE: &str = "its data is in another file";
+
 const MAGIC: u32 = u32::from_be_bytes(*b"QFI\xfb");
 /// The format's own bound on the backing file's name.
 const NAME_MAX: u32 = 1023;
@@ -38,7 +42,7 @@ pub(super) fn parse(head: &[u8]) -> Result<Facts, HeaderError> {
     let head = &head[..head.len().min(cluster)];
     if be32(head, 32)? != 0 {
         return Err(mendable(
-            "it is encrypted by QEMU",
+            ENCRYPTED,
             "make a copy without encryption, and back that up: `qemu-img convert --object secret,id=key,file=PASSPHRASE-FILE --image-opts driver=qcow2,encrypt.key-secret=key,file.filename=IMAGE -O qcow2 NEW.qcow2`",
         ));
     }
@@ -123,7 +127,7 @@ fn extensions(head: &[u8], start: usize, end: usize) -> Result<Extensions, Heade
 
 fn data_elsewhere() -> HeaderError {
     mendable(
-        "its data is in another file",
+        DATA_FILE,
         "make one file of both: `qemu-img convert -O qcow2 IMAGE NEW.qcow2`",
     )
 }

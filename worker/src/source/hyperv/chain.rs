@@ -111,6 +111,13 @@ impl Direct for Chain {
         self.layers[0].image.size
     }
 
+    fn sector_size(&self) -> Option<u32> {
+        match &self.layers[0].image.table {
+            super::Table::Vhdx(blocks) => Some(blocks.sector as u32),
+            super::Table::Whole | super::Table::Vhd(_) => None,
+        }
+    }
+
     fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
         let within = within.clip(Extent::new(0, self.size()));
         let mut held = Vec::new();

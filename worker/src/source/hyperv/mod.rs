@@ -120,6 +120,23 @@ pub(super) fn parse(format: DiskFormat, size: u64, read: &Read<'_>) -> Result<Im
     }
 }
 
+/// Gives sectors of 4 KiB to a VHDX that QEMU has just made and closed. Nobody else may see the file yet.
+pub(crate) fn widen_sectors(file: &std::fs::File) -> std::io::Result<()> {
+    use std::os::unix::fs::FileExt as _;
+    let read = |offset: u64, length: usize| {
+        let mut bytes = vec![0; length];
+        file.read_exact_at(&mut bytes, offset).map_err(HeaderError::Io)?;
+        Ok(bytes)
+    };
+    let writes = vhdx::widening(file.metadata()?.len(), &read).map_err(|error| match error {
+        HeaderError::Io(error) => error,
+        _ => std::io::Error::other("QEMU has made an unexpected image"),
+    })?;
+    writes
+        .iter()
+        .try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset))
+}
+
 /// The first sector of a disk, if the image has it by itself. Else nothing.
 pub(super) fn first_sector(format: DiskFormat, size: u64, read: &Read<'_>) -> Result<Vec<u8>, HeaderError> {
     let image = parse(format, size, read)?;

@@ -319,3 +319,28 @@ async fn damage_is_found_before_anything_is_read() {
     fs::write(&path, image).unwrap();
     assert!(read(&path).await.unwrap()[..BLOCK] == block(1));
 }
+
+#[tokio::test]
+async fn a_new_image_gets_wide_sectors_with_its_blocks_beyond_the_first_chunk() {
+    // With sectors of 512 bytes, the table has the entry of a bitmap after each 4 GiB.
+    const SIZE: u64 = 9 << 30;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("wide.vhdx");
+    let wide = crate::sink::SinkSpec {
+        sector_size: Some(4096),
+        durable: false,
+        ..crate::sink::SinkSpec::new(&path, SIZE)
+    };
+    let places = [(1, 0), (2, 4 << 30), (3, SIZE - 4096)];
+    let sink = crate::sink::create(&wide).await.unwrap();
+    for (byte, offset) in places {
+        sink.write(offset, vec![vec![byte; 4096].into()]).await.unwrap();
+    }
+    sink.finish().await.unwrap();
+    let source = crate::source::open(&spec(&path)).await.unwrap();
+    assert_eq!((source.size(), source.sector_size()), (SIZE, Some(4096)));
+    for (byte, offset) in places {
+        let read = source.read(offset, crate::source::buffer(4096)).await.unwrap();
+        assert!(read.iter().all(|found| *found == byte), "{offset}");
+    }
+}

@@ -20,7 +20,7 @@ pub(in crate::source::hyperv) struct Blocks {
     /// Bytes of the disk, of a block and of a sector.
     size: u64,
     block: u64,
-    sector: u64,
+    pub(in crate::source::hyperv) sector: u64,
     has_parent: bool,
     /// Parts of the file where no block can be.
     taken: [Extent; 3],
@@ -59,6 +59,18 @@ impl Blocks {
     /// Number of the entry for the bitmap that tells of a block's sectors.
     fn bitmap_entry(&self, block: u64) -> u64 {
         (block / self.chunk() + 1) * (self.chunk() + 1) - 1
+    }
+
+    /// The same table for sectors of another size. A chunk has more blocks then, so the entries of the bitmaps lie elsewhere. Without a parent they are empty.
+    pub(super) fn for_sectors(&self, sector: u64, read: &Read<'_>) -> Result<Vec<u8>, HeaderError> {
+        let (wider, blocks) = (Self { sector, ..*self }, self.size.div_ceil(self.block));
+        let old = read_all(read, self.table, ((self.entry(blocks - 1) + 1) * ENTRY) as usize)?;
+        let mut new = vec![0; old.len()];
+        for block in 0..blocks {
+            let [from, to] = [self, &wider].map(|table| (table.entry(block) * ENTRY) as usize);
+            new[to..to + ENTRY as usize].copy_from_slice(&old[from..from + ENTRY as usize]);
+        }
+        Ok(new)
     }
 
     /// Where the bytes of a part of the disk are, which is not empty. Reads 8 bytes of the table for each block.

@@ -21,8 +21,9 @@ const PARENT: Identity = identity(0xa8d3_5f2d_b30b_454d_abf7_d3d8_4834_ab0c);
 /// Known, and of no matter here: the disk's own id and the size of its physical sectors.
 const OTHERS: [Identity; 2] = [
     identity(0xbeca_12ab_b2e6_4523_93ef_c309_e000_c746),
-    identity(0xcda3_48c7_445d_4471_9cc9_e988_5251_c556),
+    PHYSICAL_SECTOR_SIZE,
 ];
+const PHYSICAL_SECTOR_SIZE: Identity = identity(0xcda3_48c7_445d_4471_9cc9_e988_5251_c556);
 /// The only kind of parent that is defined: another VHDX.
 const PARENT_IS_VHDX: Identity = identity(0xb04a_efb7_d19e_4a81_b789_25b8_e944_5913);
 
@@ -92,6 +93,18 @@ impl Metadata {
             parent,
         })
     }
+}
+
+/// Where the file has the sizes of its logical and physical sectors.
+pub(super) fn sector_sizes(region: Extent, read: &Read<'_>) -> Result<Vec<u64>, HeaderError> {
+    let table = read_all(read, region.offset, TABLE)?;
+    let mut places = Vec::new();
+    for at in (0..usize::from(le16(&table, 10)?)).map(|number| 32 + number * ENTRY) {
+        if matches!(array(&table, at)?, SECTOR_SIZE | PHYSICAL_SECTOR_SIZE) {
+            places.push(region.offset + u64::from(le32(&table, at + 16)?));
+        }
+    }
+    Ok(places)
 }
 
 /// Reads a parent locator (2.6.2.6): names and values anywhere in the item, as UTF-16.

@@ -61,6 +61,24 @@ pub(super) fn parse(size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
     })
 }
 
+/// The writes that give sectors of 4 KiB to a new image of QEMU, which knows only those of 512 bytes: where, and what. No checksum covers them.
+///
+/// # Errors
+/// If the image is not closed, or needs another image.
+pub(super) fn widening(size: u64, read: &Read<'_>) -> Result<Vec<(u64, Vec<u8>)>, HeaderError> {
+    const SECTOR: u32 = 4096;
+    let (Table::Vhdx(blocks), None, None) =
+        parse(size, read).and_then(|image| Ok((image.table, image.parent, Header::current(read)?.journal)))?
+    else {
+        return Err(HeaderError::Unsupported("its sectors cannot be changed"));
+    };
+    let regions = Regions::parse(read)?;
+    let mut writes = vec![(regions.table.offset, blocks.for_sectors(SECTOR.into(), read)?)];
+    let sizes = metadata::sector_sizes(regions.metadata, read)?.into_iter();
+    writes.extend(sizes.map(|place| (place, SECTOR.to_le_bytes().to_vec())));
+    Ok(writes)
+}
+
 /// Turns the text of an identifier into its bytes on disk, where the first three groups are reversed.
 const fn identity(written: u128) -> Identity {
     let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = written.to_be_bytes();

@@ -1,0 +1,64 @@
+//! Keeps restores away from the disks of saved machines.
+//!
+//! ◆ A saved machine is off, and no process holds its images. But it resumes with the caches of its file systems, which would corrupt a restored disk.
+
+use std::path::{Path, PathBuf};
+
+use tresor_vocabulary::causes::chain;
+
+use super::domain::Domain;
+use super::hypervisor::Hypervisor;
+use super::{LiveError, traces};
+use crate::restore::Placed;
+
+/// Refuses targets that a saved machine uses. Where libvirt does not answer, the restore goes on: the host may be in the very trouble that it mends.
+///
+/// # Errors
+/// [`LiveError::Saved`].
+pub async fn refuse_their_disks(hypervisor: &dyn Hypervisor, disks: &[Placed<'_>]) -> Result<(), LiveError> {
+    let targets: Vec<PathBuf> = disks
+        .iter()
+        .filter_map(|placed| placed.target.path.canonicalize().ok())
+        .collect();
+    if targets.is_empty() {
+        return Ok(());
+    }
+    match user(hypervisor, &targets).await {
+        Ok(None) => Ok(()),
+        Ok(Some(name)) => Err(LiveError::Saved(name)),
+        Err(error) => {
+            tracing::warn!(
+                error = chain(&error),
+                "cannot tell whether a saved machine uses the targets"
+            );
+            Ok(())
+        }
+    }
+}
+
+/// The name of a saved machine that has one of these files.
+async fn user(hypervisor: &dyn Hypervisor, targets: &[PathBuf]) -> Result<Option<String>, LiveError> {
+    let is_target = |path: &Path| path.canonicalize().is_ok_and(|path| targets.contains(&path));
+    for machine in hypervisor.saved().await? {
+        // A damaged file of saved memory must not hide the other machines.
+        let definition = match hypervisor.saved_domain(machine).await {
+            Ok(definition) => definition,
+            Err(_) => hypervisor.domain(machine).await?,
+        };
+        let domain = Domain::of(&definition)?;
+        let images: Vec<&String> = domain
+            .disks
+            .iter()
+            .flat_map(|disk| disk.image.iter().chain(&disk.below))
+            .collect();
+        for image in images {
+            if traces::resolve(hypervisor, image)
+                .await
+                .is_ok_and(|path| is_target(&path))
+            {
+                return Ok(Some(domain.name));
+            }
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,51 @@
+//! What restored disks lack although they have all their data: their encryption, and the size of their sectors.
+
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::causes::chain;
+
+use super::place::{Existing, Placed, spec_of};
+use crate::backup::attachments;
+use crate::live::attached::RUNNING;
+use crate::live::domain::Domain;
+
+/// Warnings about restored disks, a sentence each. `defines_machine`: the restore also defines their machine, which names the size of their sectors.
+pub async fn losses(
+    reader: &VaultReader,
+    point: &Manifest,
+    (disks, existing): (&[Placed<'_>], Existing),
+    defines_machine: bool,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let domain = match attachments::read(reader, point, RUNNING).await {
+        Ok(file) => file.and_then(|file| Domain::parse(&String::from_utf8_lossy(&file)).ok()),
+        Err(error) => {
+            warnings.push(format!(
+                "cannot tell whether the disks were encrypted: {}",
+                chain(&error)
+            ));
+            None
+        }
+    };
+    for placed in disks {
+        let (name, path) = (&placed.disk.name, placed.target.path.display());
+        let defined = domain.as_ref().and_then(|domain| domain.disk(name));
+        if defined.is_some_and(|disk| disk.is_encrypted) {
+            warnings.push(match placed.disk.source_kind.as_str() {
+                "nbd" => format!("disk {name} was encrypted on its host, but {path} is not encrypted"),
+                // Earlier versions read the image of a machine that was off as it was.
+                _ => format!(
+                    "the point has disk {name} as a LUKS container; a machine needs it as a raw image, with its <encryption> element and its secret"
+                ),
+            });
+        }
+        let is_new = !(placed.exists && existing == Existing::InPlace);
+        let is_kept = defines_machine || (is_new && spec_of(placed, false).has_wide_sectors());
+        if let Some(size) = placed.disk.sector_size.filter(|size| *size != 512 && !is_kept) {
+            warnings.push(format!(
+                "disk {name} has sectors of {size} bytes, which {path} does not record; give its machine that logical sector size"
+            ));
+        }
+    }
+    warnings
+}
