@@ -56,6 +56,8 @@ pub enum Trouble {
     AfterBeginning,
     /// No bitmap can be removed. It lasts until [`Host::calm`].
     KeepsBitmaps,
+    /// Somebody puts a snapshot above the disks just before the job begins. It lasts until [`Host::calm`].
+    LateSnapshot,
     /// The disks have an I/O thread, in a QEMU of this major version.
     IoThread {
         /// The version.

@@ -179,6 +179,8 @@ impl Machine {
             .holding(Element::new("tpm").holding(backend))
             .holding(Element::new("channel").with("type", "unix").holding(agent));
         let disks = self.disks.iter().fold(devices, |devices, disk| {
+            let is_late = self.trouble == Some(Trouble::LateSnapshot) && self.job.is_some();
+            let image = if is_late { "/vm/snapshot" } else { text(&disk.image) };
             let mut driver = Element::new("driver").with("name", "qemu").with("type", "qcow2");
             if matches!(self.trouble, Some(Trouble::IoThread { .. })) {
                 driver.set("iothread", "1");
@@ -188,11 +190,7 @@ impl Machine {
                     .with("type", "file")
                     .with("device", "disk")
                     .holding(driver)
-                    .holding(
-                        Element::new("source")
-                            .with("file", text(&disk.image))
-                            .with("node", &disk.target),
-                    )
+                    .holding(Element::new("source").with("file", image).with("node", &disk.target))
                     .holding(Element::new("target").with("dev", &disk.target).with("bus", "virtio")),
             )
         });

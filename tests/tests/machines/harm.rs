@@ -74,3 +74,15 @@ async fn no_restore_changes_the_disks_or_the_definition_of_a_saved_machine() {
     assert!(host.copy("web", 0).await == before && host.made().await.0.is_empty());
     story.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_between_the_new_bitmap_and_the_job_makes_no_point() {
+    let story = Story::new(&[("web", &[SIZE])]).await;
+    story.host.trouble("web", Trouble::LateSnapshot).await;
+    let job = story.begin("web").await;
+    let failed = story.cluster.failing(job.id).await;
+    assert!(failed.attempts[0].failure.contains("got another image"), "{failed:?}");
+    story.cancel(job.id).await;
+    super::until_free(&story.host, "web").await;
+    story.end().await;
+}

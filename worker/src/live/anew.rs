@@ -13,7 +13,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::MachineId;
 
-use super::attached::{DEFINITION, RUNNING, TPM_FILE, TPMS, VARIABLES};
+use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
 use super::definition::{Wishes, as_it_ran, renew};
 use super::domain::{Domain, DomainError};
 use super::hypervisor::{Hypervisor, HypervisorError, State};
@@ -37,6 +37,7 @@ pub(crate) struct Anew {
     /// What is written besides the disks.
     files: Vec<(PathBuf, Vec<u8>)>,
     variables: Option<PathBuf>,
+    firmware: Option<PathBuf>,
     tpm_file: Option<PathBuf>,
     /// It may take the place of the old machine.
     replaces: bool,
@@ -108,13 +109,13 @@ impl Anew {
         }
 
         let mut files = Vec::new();
-        let mut beside_disks = [None, None];
-        for (name, path) in [VARIABLES, TPM_FILE].into_iter().zip(&mut beside_disks) {
+        let mut beside_disks = [None, None, None];
+        for (name, path) in [VARIABLES, FIRMWARE, TPM_FILE].into_iter().zip(&mut beside_disks) {
             if let Some(file) = attachments::read(reader, point, name).await? {
                 files.push((path.insert(folder.join(name)).clone(), file));
             }
         }
-        let [variables, tpm_file] = beside_disks;
+        let [variables, firmware, tpm_file] = beside_disks;
         let tpm = config.host.tpm(machine);
         for (version, name) in TPMS {
             if let Some(state) = attachments::read(reader, point, version).await? {
@@ -155,6 +156,7 @@ impl Anew {
             folder: folder.to_owned(),
             files,
             variables,
+            firmware,
             tpm_file,
             replaces,
             notes,
@@ -184,6 +186,7 @@ impl Anew {
                 networks: &self.target.networks,
                 disks,
                 variables: self.variables.as_deref(),
+                firmware: self.firmware.as_deref(),
                 tpm_file: self.tpm_file.as_deref(),
                 exists: |path| Path::new(path).exists(),
             },

@@ -19,6 +19,8 @@ pub(crate) const DEFINITION: &str = "domain.xml";
 pub(crate) const RUNNING: &str = "running.xml";
 /// The variables of its firmware.
 pub(crate) const VARIABLES: &str = "nvram";
+/// The image of a firmware that keeps its variables in itself.
+pub(crate) const FIRMWARE: &str = "firmware";
 /// The state of its emulated TPM, by the version: the file's name in libvirt's folder for that version.
 pub(crate) const TPMS: [(&str, &str); 2] = [("tpm2", "tpm2-00.permall"), ("tpm1.2", "tpm-00.permall")];
 /// The state of an emulated TPM that keeps it in one file.
@@ -57,6 +59,9 @@ impl Attached {
         if let Some(path) = domain.variables.clone() {
             all.add_first("the variables of the machine's firmware", vec![(VARIABLES, path)])
                 .await;
+        }
+        if let Some(path) = domain.firmware.clone() {
+            all.add_first("the machine's firmware", vec![(FIRMWARE, path)]).await;
         }
         let usual = config.host.tpm(domain.machine);
         let tpm = domain.tpm.as_ref().map(|state| match state {

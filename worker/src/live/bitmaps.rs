@@ -8,7 +8,7 @@
 //!
 //! ◆ A bitmap has only the writes of its own QEMU. Samples and the periodic full read find those of other writers (`trust`).
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use tresor_vocabulary::causes::chain;
@@ -17,7 +17,8 @@ use tresor_vocabulary::ids::MachineId;
 use super::domain::DomainDisk;
 use super::hypervisor::{Hypervisor, HypervisorError};
 use super::nodes::Nodes;
-use super::{MachineConfig, source};
+use super::{MachineConfig, source, traces};
+use crate::blocking::blocking;
 use crate::extent::Extent;
 
 /// Our libvirt hook, and the link that it makes to itself whenever libvirt runs it.
@@ -27,7 +28,7 @@ const HOOK_HAS_RUN: &str = "/run/tresor-libvirt-hook";
 /// Where a host keeps bitmaps. QEMU refuses to revert an image with a bitmap in it, and libvirt has stopped the machine by then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bitmaps {
-    /// In qcow2 files if our libvirt hook is active, which removes them before a revert. Else in memory.
+    /// In local qcow2 files if our libvirt hook is active, which removes them before a revert. Else in memory.
     Auto,
     /// In QEMU's memory, so they end with its process.
     Memory,
@@ -81,7 +82,10 @@ pub(super) async fn add(
         );
         return Ok(());
     };
-    let is_hooked = config.hypervisor.qmp().is_none() && Path::new(HOOK_HAS_RUN).exists();
+    // On shared storage the hook cannot remove the broken bitmap that a crash leaves.
+    let image = PathBuf::from(disk.image.clone().unwrap_or_default());
+    let is_hooked = config.hypervisor.qmp().is_none()
+        && blocking(move || Path::new(HOOK_HAS_RUN).exists() && traces::is_local(&image)).await;
     // Images of version 2 refuse a persistent bitmap.
     let tries: &[bool] = match config.host.bitmaps.are_persistent(disk, is_hooked) {
         true => &[true, false],

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::ids::MachineId;
 
-use super::domain::{Domain, DomainError, controller, is_same_disk};
+use super::domain::{Domain, DomainError, controller, is_same_disk, writable_firmware};
 use super::xml::{Element, Node};
 
 /// What a new machine is to be.
@@ -26,6 +26,8 @@ pub struct Wishes<'a> {
     pub disks: BTreeMap<String, (PathBuf, &'static str)>,
     /// The file with the variables of its firmware; none: it gets new ones.
     pub variables: Option<&'a Path>,
+    /// Its own copy of a firmware that the guest writes to.
+    pub firmware: Option<&'a Path>,
     /// The file with the state of its TPM, if that keeps it in one file.
     pub tpm_file: Option<&'a Path>,
     /// Whether this host has a file.
@@ -65,30 +67,42 @@ pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<St
             let target = &disk.target;
             notes.push(format!("disk {target} is the one that the machine ran with; the point does not have {image}, which was to take its place"));
         }
-        devices
-            .nodes
-            .retain(|node| !matches!(node, Node::Element(old) if old.name == "disk" && target(old) == disk.target));
-        // A PCI address may be taken in the stored definition, so libvirt chooses one.
-        let unplaced = |device: &Element| {
-            let mut device = device.clone();
-            let is_drive = device
-                .child("address")
-                .is_some_and(|address| address.attribute("type") == Some("drive"));
-            device.drop_children(if is_drive { &["alias"] } else { &["alias", "address"] });
-            device.drop_children(&["boot"]);
-            Node::Element(device)
-        };
         if controller(element, devices).is_none() {
-            devices.nodes.extend(controller(element, had).map(unplaced));
+            devices
+                .nodes
+                .extend(controller(element, had).map(unplaced).map(Node::Element));
         }
-        devices.nodes.push(unplaced(element));
+        let mut new = unplaced(element);
+        let old = devices.children_mut("disk").find(|old| target(old) == disk.target);
+        match old {
+            // It keeps its place and its boot order.
+            Some(old) => {
+                new.drop_children(&["address"]);
+                let place = old
+                    .elements()
+                    .filter(|part| matches!(part.name.as_str(), "address" | "boot"));
+                new.nodes.extend(place.cloned().map(Node::Element));
+                *old = new;
+            }
+            None => devices.nodes.push(Node::Element(new)),
+        }
     }
     let kinds: BTreeSet<&str> = had.elements().map(|device| device.name.as_str()).collect();
     for kind in kinds {
-        let lacking = had
-            .children(kind)
-            .count()
-            .saturating_sub(devices.children(kind).count());
+        let lacking = match kind {
+            "interface" => {
+                let is_stored = |card: &&Element| {
+                    devices
+                        .children(kind)
+                        .any(|stored| stored.child("mac") == card.child("mac"))
+                };
+                had.children(kind).filter(|card| !is_stored(card)).count()
+            }
+            _ => had
+                .children(kind)
+                .count()
+                .saturating_sub(devices.children(kind).count()),
+        };
         if lacking > 0 {
             notes.push(format!(
                 "the machine lacks {lacking} <{kind}> that the old one had only while it ran"
@@ -96,6 +110,20 @@ pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<St
         }
     }
     Ok((domain, notes))
+}
+
+/// A device of a running machine, without what the stored definition may have given to another or may lack: PCI address, boot order and I/O thread.
+fn unplaced(device: &Element) -> Element {
+    let mut device = device.clone();
+    if device.child("address").and_then(|address| address.attribute("type")) != Some("drive") {
+        device.drop_children(&["address"]);
+    }
+    device.drop_children(&["alias", "boot"]);
+    for driver in device.children_mut("driver") {
+        driver.attributes.retain(|(name, _)| name != "iothread");
+        driver.drop_children(&["iothreads"]);
+    }
+    device
 }
 
 fn target(disk: &Element) -> &str {
@@ -143,6 +171,14 @@ pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
             notes.push(String::from("the machine's firmware begins with new settings"));
         }
         nvram.nodes = path.into_iter().map(Node::Text).collect();
+    }
+    match (wishes.firmware, domain.child_mut("os"), writable_firmware(before)) {
+        (Some(own), Some(os), _) => say(os, "loader", &own.to_string_lossy()),
+        (None, _, Some(old)) => notes.push(format!(
+            "the machine writes to the old one's firmware {}, which is not in the point",
+            old.text()
+        )),
+        _ => {}
     }
     for file in BOOT_FILES.iter().filter_map(|path| domain.at(path)).map(Element::text) {
         if !file.is_empty() && !(wishes.exists)(&file) {
@@ -226,13 +262,22 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
         "vsock" => device
             .children_mut("cid")
             .for_each(|cid| *cid = Element::new("cid").with("auto", "yes")),
+        // Sound cards refer to it, so it stays, and is silent.
+        "audio" if of_host(device).is_some() => {
+            notes.push(String::from("the machine's sound does not reach the host"));
+            *device = Element::new("audio")
+                .with("id", device.attribute("id").unwrap_or("1"))
+                .with("type", "none");
+        }
+        // These lead to the machine's own display.
+        "channel" if matches!(device.attribute("type"), Some("spiceport" | "qemu-vdagent")) => {}
         "serial" | "console" | "parallel" | "channel" => {
             // libvirt itself makes the socket of such a channel, as the guest agent has one.
             let gets_socket = device.name == "channel" && device.attribute("type") == Some("unix");
             if !gets_socket && device.child("source").is_some() {
-                // A console repeats its serial port.
-                if let Some(end) =
-                    of_host(device).filter(|_| device.name != "console" && device.attribute("type") != Some("pty"))
+                let repeats_port = device.name == "console"
+                    && device.child("target").and_then(|target| target.attribute("type")) != Some("virtio");
+                if let Some(end) = of_host(device).filter(|_| !repeats_port && device.attribute("type") != Some("pty"))
                 {
                     notes.push(format!(
                         "a <{}> of the machine leads to a new terminal, and not to {end}",
@@ -364,6 +409,7 @@ mod tests {
             networks,
             disks: ["vda", "vdb", "vdc"].map(image).into(),
             variables: Some(Path::new("/new/nvram")),
+            firmware: None,
             tpm_file: None,
             exists: |_| true,
         }
@@ -540,14 +586,20 @@ mod tests {
         let disk = |target: &str, image: &str, more: &str| {
             format!("<disk type='file'><source file='{image}'/><target dev='{target}' bus='scsi'/>{more}</disk>")
         };
-        let stored = devices(&[disk("sda", "/a", "<serial>stored</serial>"), disk("sdb", "/next", "")].concat());
+        let stored = devices(
+            &[
+                disk("sda", "/a", "<serial>stored</serial>"),
+                disk("sdb", "/next", "<boot order='1'/>"),
+            ]
+            .concat(),
+        );
         let running = [
             &disk("sda", "/a", "<serial>running</serial>"),
             &disk("sdb", "/b", ""),
             &disk(
                 "sdc",
                 "/c",
-                "<address type='drive' controller='1'/><alias name='scsi1'/>",
+                "<address type='drive' controller='1'/><alias name='scsi1'/><driver iothread='2'/>",
             ),
             "<controller type='scsi' index='1' model='virtio-scsi'><address type='pci' slot='9'/></controller><interface/>",
         ];
@@ -571,7 +623,29 @@ mod tests {
             notes.len() == 2 && notes[0].contains("/next") && notes[1].contains("1 <interface>"),
             "{notes:?}"
         );
+        assert!(
+            text.contains("<boot order='1'/>") && !text.contains("iothread"),
+            "{text}"
+        );
         assert_eq!(as_it_ran(&stored, &stored).unwrap(), (stored, Vec::new()));
+    }
+
+    #[test]
+    fn a_machine_gets_its_own_writable_firmware_and_keeps_what_its_sound_card_refers_to() {
+        let loader = Element::new("loader").with("type", "pflash").saying("/old/flash");
+        let old = devices("<audio id='2' type='alsa'><output dev='hw:0'/></audio>")
+            .holding(Element::new("os").holding(loader));
+        let networks = BTreeMap::new();
+        let own = Wishes {
+            firmware: Some(Path::new("/new/firmware")),
+            ..wishes(&networks)
+        };
+        let text = renew(&old, &own).0.to_string();
+        assert!(
+            text.contains("<audio id='2' type='none'/>") && text.contains(">/new/firmware<"),
+            "{text}"
+        );
+        assert!(renew(&old, &wishes(&networks)).1[0].contains("/old/flash"));
     }
 
     #[test]

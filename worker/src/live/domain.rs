@@ -103,6 +103,8 @@ pub struct Domain {
     pub has_agent: bool,
     /// The file with the variables of its firmware.
     pub variables: Option<PathBuf>,
+    /// The image of its firmware, if the guest writes to that.
+    pub firmware: Option<PathBuf>,
     /// Where its emulated TPM keeps its state; none: it has none.
     pub tpm: Option<TpmState>,
     /// Files of the host that the guest uses as persistent memory.
@@ -151,6 +153,7 @@ impl Domain {
             disks: disks.collect::<Result<_, _>>()?,
             has_agent: devices.children("channel").any(agent),
             variables: variables(domain),
+            firmware: writable_firmware(domain).map(|loader| loader.text().into()),
             tpm: devices.children("tpm").find_map(tpm),
             persistent_memory: memory.map(Element::text).collect(),
         })
@@ -279,6 +282,15 @@ fn image(of: &Element) -> Option<String> {
 /// The storage pool and the name of an image that is named by them.
 pub(super) fn volume(image: &str) -> Option<(&str, &str)> {
     image.strip_prefix(VOLUME)?.split_once('/')
+}
+
+pub(super) fn writable_firmware(domain: &Element) -> Option<&Element> {
+    let is_writable =
+        |loader: &&Element| loader.attribute("type") == Some("pflash") && loader.attribute("readonly") != Some("yes");
+    domain
+        .at("os/loader")
+        .filter(is_writable)
+        .filter(|loader| !loader.text().is_empty())
 }
 
 /// The file with the firmware's variables: a text in older definitions, a source like that of a disk in newer ones.

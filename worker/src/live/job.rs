@@ -285,7 +285,7 @@ impl Prepared {
 
     async fn open_disks(&self) -> Result<Vec<(LiveDisk, Arc<LiveSource>)>, LiveError> {
         let mut opened: Vec<(LiveDisk, Arc<LiveSource>)> = Vec::with_capacity(self.plan.disks.len());
-        let records = self.records().await;
+        let records = self.records().await?;
         for (disk, record) in self.plan.disks.iter().zip(records) {
             let defined = self.domain.disk(&disk.target);
             let image = defined.and_then(|disk| disk.image.clone());
@@ -315,36 +315,38 @@ impl Prepared {
     }
 
     /// What has changed on each disk of the plan, or why all of it is read. The job must have begun.
-    async fn records(&self) -> Vec<Result<Vec<Extent>, Why>> {
+    ///
+    /// ◆ Somebody may have made a snapshot between the plan and the job; during the job libvirt allows none. The new bitmap is then on another image than the
+    /// point's data, and would deceive the next backup. So the attempt fails.
+    async fn records(&self) -> Result<Vec<Result<Vec<Extent>, Why>>, LiveError> {
         let (hypervisor, machine) = (self.about.config.hypervisor.as_ref(), self.about.machine);
+        let now = Domain::of(&hypervisor.domain(machine).await?)?;
+        let is_other = |disk: &&DiskPlan| now.disk(&disk.target) != self.domain.disk(&disk.target);
+        if let Some(disk) = self.plan.disks.iter().find(is_other) {
+            return Err(LiveError::NotBegun(format!(
+                "disk {} got another image just before",
+                disk.target
+            )));
+        }
         let is_tracked = |disk: &DiskPlan| matches!(disk.reading, Reading::Changes { .. });
-        // ◆ Somebody may have made a snapshot between the plan and the job. During the job libvirt allows none.
-        let now = match self.plan.disks.iter().any(is_tracked) {
-            true => {
-                let domain = hypervisor.domain(machine).await.ok();
-                let domain = domain.and_then(|domain| Domain::of(&domain).ok());
-                domain.zip(bitmaps::nodes(hypervisor, machine).await.ok())
-            }
+        let nodes = match self.plan.disks.iter().any(is_tracked) {
+            true => bitmaps::nodes(hypervisor, machine).await.ok(),
             false => None,
         };
         let mut records = Vec::with_capacity(self.plan.disks.len());
         for disk in &self.plan.disks {
-            records.push(match (&disk.reading, &now) {
-                (Reading::Changes { since }, Some(now)) => self.record(now, &disk.target, since).await,
+            records.push(match (&disk.reading, &nodes) {
+                (Reading::Changes { since }, Some(nodes)) => self.record(nodes, &disk.target, since).await,
                 (Reading::Changes { .. }, None) => Err(Why::Unread),
                 (Reading::All { why }, _) => Err(*why),
             });
         }
-        records
+        Ok(records)
     }
 
-    async fn record(&self, (domain, nodes): &(Domain, Nodes), target: &str, since: &str) -> Result<Vec<Extent>, Why> {
-        let disk = domain
-            .disk(target)
-            .filter(|disk| self.domain.disk(target) == Some(*disk));
-        let parts = nodes
-            .recording(disk.ok_or(Why::OtherImage)?, since)
-            .ok_or(Why::BitmapGone)?;
+    async fn record(&self, nodes: &Nodes, target: &str, since: &str) -> Result<Vec<Extent>, Why> {
+        let parts = self.domain.disk(target).and_then(|disk| nodes.recording(disk, since));
+        let parts = parts.ok_or(Why::BitmapGone)?;
         let job = (self.about.machine, Path::new(&self.socket));
         let copy = name::bitmap(self.about.item, self.about.copy);
         let read = bitmaps::read(

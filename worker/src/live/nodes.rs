@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::domain::DomainDisk;
 
-/// How the names of a layer's nodes end, the uppermost first. Newer versions of libvirt give a raw image no format node.
-const ENDINGS: [&str; 4] = ["-format", "-slice-sto", "-storage", ""];
+/// How the names of a layer's nodes end, the uppermost first. Without libvirt the name is complete. Newer versions of libvirt give a raw image no format node.
+const ENDINGS: [&str; 4] = ["", "-format", "-slice-sto", "-storage"];
 
 /// A dirty bitmap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

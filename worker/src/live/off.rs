@@ -19,16 +19,18 @@ use super::job::{About, Attended, LiveDisk, LiveJob, Record, Wanted};
 use super::look::Parent;
 use super::plan::{Now, Reading, Why, left_out, plan};
 use super::traces::{self, Cleanup};
-use super::{LiveError, MachineConfig, name};
+use super::{LiveError, MachineConfig, name, saved};
 use crate::blocking::blocking;
 use crate::extent::Extent;
-use crate::qemu::{Node, QemuError, QemuExport};
+use crate::qemu::{Node, QemuError, QemuExport, contents};
 use crate::source::{self, DATA_FILE, DiskFormat, DiskSource, ENCRYPTED, SourceError, SourceKind, SourceSpec};
 
 /// A disk that is open.
 struct Opened {
     source: Arc<dyn DiskSource>,
     path: PathBuf,
+    /// Its backing images that can hold bitmaps.
+    below: Vec<PathBuf>,
     /// A line that differs after any write to one of its files.
     stamp: Option<String>,
 }
@@ -42,7 +44,7 @@ pub(crate) async fn open(config: &MachineConfig, wanted: Wanted<'_>) -> Result<L
     // A saved machine resumes with the disks that it had then, also with hot-plugged ones.
     let is_saved = hypervisor.saved().await?.contains(&machine);
     let definition = match is_saved {
-        true => hypervisor.saved_domain(machine).await?,
+        true => saved::definition(hypervisor, machine).await?,
         false => hypervisor.domain(machine).await?,
     };
     let now = Now {
@@ -138,7 +140,7 @@ async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<Ope
         },
     };
     let source = source::open(&spec).await.map_err(failed)?;
-    let mut stamp = None;
+    let (mut stamp, mut below) = (None, Vec::new());
     // Our own reader opens the others, and QEMU gives them no backing images.
     if !matches!(spec.format(), DiskFormat::Vhd | DiskFormat::VhdFixed | DiskFormat::Vhdx) {
         let (path, format) = (spec.path.clone(), spec.format());
@@ -154,12 +156,19 @@ async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<Ope
                 "its definition names other backing images than its image does",
             ));
         }
+        let backing = std::iter::successors(images.node.backing.as_deref(), |node| node.backing.as_deref());
+        below.extend(
+            backing
+                .filter(|node| node.format == DiskFormat::Qcow2)
+                .map(|node| node.path.clone()),
+        );
         let files: Option<Vec<String>> = images.files.iter().map(|file| file.stamp()).collect();
         stamp = files.map(|files| format!("{} {format} {}", disk.target, files.join(" ")));
     }
     Ok(Opened {
         source,
         path: spec.path,
+        below,
         stamp,
     })
 }
@@ -193,7 +202,8 @@ async fn record(
     let before = parent.domain.and_then(|domain| domain.disk(&disk.target))?;
     if disk.format == "qcow2" && has_whole_record(before, disk) && parent.recorded(domain).contains(&disk) {
         match read_bitmap(opened, bitmap).await {
-            Ok(changed) => return Some(Record::Bitmap(changed)),
+            Ok(changed) if !has_part_below(opened, bitmap).await => return Some(Record::Bitmap(changed)),
+            Ok(_) => {}
             Err(error) => tracing::debug!(
                 disk = disk.target,
                 error = chain(&error),
@@ -207,6 +217,19 @@ async fn record(
         .lines()
         .any(|line| line == stamp)
         .then_some(Record::Untouched)
+}
+
+/// ◆ The name of the uppermost image does not prove that the record began there. A commit and a new snapshot of the same name leave its first part below.
+async fn has_part_below(opened: &Opened, bitmap: &str) -> bool {
+    for image in &opened.below {
+        if !contents(image)
+            .await
+            .is_ok_and(|found| found.bitmaps.iter().all(|name| name != bitmap))
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// QEMU refuses a bitmap that it could not write to its end.

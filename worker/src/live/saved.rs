@@ -5,9 +5,11 @@
 use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::MachineId;
 
 use super::domain::Domain;
-use super::hypervisor::Hypervisor;
+use super::hypervisor::{Hypervisor, HypervisorError};
+use super::xml::Element;
 use super::{LiveError, traces};
 use crate::restore::Placed;
 
@@ -40,12 +42,7 @@ pub async fn refuse_their_disks(hypervisor: &dyn Hypervisor, disks: &[Placed<'_>
 async fn user(hypervisor: &dyn Hypervisor, targets: &[PathBuf]) -> Result<Option<String>, LiveError> {
     let is_target = |path: &Path| path.canonicalize().is_ok_and(|path| targets.contains(&path));
     for machine in hypervisor.saved().await? {
-        // A damaged file of saved memory must not hide the other machines.
-        let definition = match hypervisor.saved_domain(machine).await {
-            Ok(definition) => definition,
-            Err(_) => hypervisor.domain(machine).await?,
-        };
-        let domain = Domain::of(&definition)?;
+        let domain = Domain::of(&definition(hypervisor, machine).await?)?;
         let images: Vec<&String> = domain
             .disks
             .iter()
@@ -61,4 +58,15 @@ async fn user(hypervisor: &dyn Hypervisor, targets: &[PathBuf]) -> Result<Option
         }
     }
     Ok(None)
+}
+
+/// The definition with which a saved machine will run. If its saved memory is damaged, libvirt starts it from the stored one.
+pub(super) async fn definition(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Element, HypervisorError> {
+    match hypervisor.saved_domain(machine).await {
+        Err(HypervisorError::Refused { why, .. }) => {
+            tracing::warn!(%machine, why, "the saved memory of a machine cannot be read");
+            hypervisor.domain(machine).await
+        }
+        found => found,
+    }
 }

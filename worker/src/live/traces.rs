@@ -182,8 +182,7 @@ impl Cleanup {
     /// ◆ QEMU marks the bitmaps of an open image as in use, and a crash leaves that mark. Its locks tell both apart only within one host. On shared storage
     /// the machine may run elsewhere, as it does during a migration, and a write would corrupt its image.
     async fn bitmaps_of(&mut self, image: &Path, contents: &Contents, which: Which<'_>) {
-        let is_local =
-            image.is_file() && rustix::fs::statfs(image).is_ok_and(|found| LOCAL.contains(&(found.f_type as u32)));
+        let is_local = is_local(image);
         let chosen: Vec<&String> = contents.bitmaps.iter().filter(|name| which.has(name)).collect();
         for name in chosen {
             let what = format!("bitmap {name} in {}", image.display());
@@ -203,6 +202,11 @@ impl Cleanup {
             tracing::warn!(%machine, why, "could not remove a bitmap that no backup needs; `tresor worker clean` removes it");
         }
     }
+}
+
+/// Whether an image is a file that no other host can use.
+pub(super) fn is_local(image: &Path) -> bool {
+    image.is_file() && rustix::fs::statfs(image).is_ok_and(|found| LOCAL.contains(&(found.f_type as u32)))
 }
 
 /// Removes bitmaps that no backup needs any more, and logs what is left.

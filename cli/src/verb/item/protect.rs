@@ -245,7 +245,11 @@ async fn spec(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<Ite
         }
     }
     // An item that exists keeps the way in which its disks are read.
-    let known = cluster.find_item(&args.item, &app.cluster_vault(None)).await?;
+    let has_new_ending = disks.iter().any(|disk| DiskFormat::of_new_disk(&disk.path).is_some());
+    let known = match cluster.is_of_home() || has_new_ending {
+        true => cluster.find_item(&args.item, &app.cluster_vault(None)).await?,
+        false => None,
+    };
     let mut wired = wire_disks(&disks, &args.formats)?;
     name_formats(&mut wired, known.as_ref().and_then(|item| item.spec.as_ref()));
     if cluster.is_of_home() && known.is_none() {

@@ -235,6 +235,23 @@ fn long_a_machine_that_stays_off_is_read_in_full_once_and_after_each_write() {
 }
 
 #[test]
+fn long_a_new_snapshot_with_the_name_of_a_committed_one_hides_no_change() {
+    let Some(site) = Site::new("a rotated snapshot") else {
+        return;
+    };
+    let defined = site.define("web", &[Qcow2], NOTHING_MORE);
+    site.install_hook("web");
+    let mut machine = site.start(defined);
+    let snapshot = "virsh snapshot-create-as $M over --disk-only --no-metadata --diskspec vda,file=$PWD/over";
+    machine.sh(snapshot);
+    machine.back_up();
+    machine.sh("virsh blockcommit $M vda --active --pivot --wait; rm over");
+    machine.write();
+    machine.sh(&format!("{snapshot}; virsh destroy $M"));
+    machine.assert_restores(&machine.back_up().0, "off, above the new snapshot");
+}
+
+#[test]
 fn long_what_the_second_release_left_on_a_machine_is_used_once_and_removed() {
     let Some(site) = Site::new("checkpoints of the second release") else {
         return;

@@ -355,7 +355,7 @@ impl Hypervisor for Bare {
             let mut qmp = self.connect().await?;
             let name = qmp.ask("query-name", json!({})).await?;
             // Any disk may use any of the threads.
-            let has_io_thread = !qmp.list("query-iothreads").await?.is_empty();
+            let has_io_thread = qmp.ask("query-iothreads", json!({})).await?.get(0).is_some();
             let mut disks = Vec::new();
             for disk in Layer::look(&mut qmp).await?.disks() {
                 let property = json!({ "path": disk.place, "property": "logical_block_size" });
