@@ -135,7 +135,8 @@ async fn a_record_of_changes_that_was_wrong_is_found_and_trusted_no_more() {
     let host = &story.host;
     let page = Random::seeded(8).bytes(PAGE);
     host.write("web", 0, 0, page.clone()).await;
-    // Every backup reads the last data of a disk, so the wrong record is of the first.
+    // Every backup reads the last two segments with data, so the wrong record is of the first.
+    host.write("web", 0, SIZE / 2, vec![7; PAGE]).await;
     host.write("web", 0, SIZE - PAGE, vec![7; PAGE]).await;
     story.back_up("web").await;
 
@@ -165,6 +166,30 @@ async fn a_record_of_changes_that_was_wrong_is_found_and_trusted_no_more() {
     assert_eq!(read(&checked), ["it is time to check the record of changes"]);
     assert_eq!(read(&story.back_up("web").await), ["changes"]);
     assert_eq!(story.item("web").await.distrusted_since, "");
+    story.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_lost_its_end_is_read_in_full_although_qemu_says_that_it_has_data_there() {
+    let story = Story::with(Bitmaps::Images, &[("web", &[SIZE])]).await;
+    let host = &story.host;
+    let page = Random::seeded(9).bytes(PAGE);
+    for offset in [SIZE / 2, SIZE - PAGE] {
+        host.write("web", 0, offset, page.clone()).await;
+    }
+    story.back_up("web").await;
+    host.power_off("web").await;
+    let mut image = host.copy("web", 0).await;
+    image
+        .chunks_mut(PAGE)
+        .filter(|part| **part == page[..])
+        .for_each(|part| part.fill(0));
+    host.put_back("web", 0, &image).await;
+    host.start("web").await;
+    let made = story.back_up("web").await;
+    story
+        .assert_has(&made, &host.moment("web").await, "without its end")
+        .await;
     story.end().await;
 }
 

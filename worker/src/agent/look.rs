@@ -131,8 +131,9 @@ impl Looker {
                 let replaces = existing != Existing::Refuse;
                 Ok::<_, JobError>(anew::look(&config, &reader, &manifest, machine, replaces).await?)
             };
-            if let Err(error) = looked.await {
-                refuse(&mut plan, &error, vault);
+            match looked.await {
+                Ok(warnings) => plan.warnings.extend(warnings),
+                Err(error) => refuse(&mut plan, &error, vault),
             }
         }
         Ok(plan)

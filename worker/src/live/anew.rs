@@ -70,7 +70,7 @@ fn identity(domain: &Domain, target: &MachineTarget, fresh: MachineId) -> Machin
     }
 }
 
-/// Looks whether this host can have the machine of a point, and changes nothing.
+/// Looks whether this host can have the machine of a point, and changes nothing. Answers the warnings that its definition will get.
 ///
 /// # Errors
 /// What is in the way.
@@ -80,11 +80,40 @@ pub(crate) async fn look(
     point: &Manifest,
     target: &MachineTarget,
     replaces: bool,
-) -> Result<(), WorkerError> {
-    let (_, domain, _) = definition(reader, point).await?;
+) -> Result<Vec<String>, WorkerError> {
+    let (before, domain, mut notes) = definition(reader, point).await?;
     let machine = identity(&domain, target, MachineId::random());
-    check_room(config, machine, &target.name, replaces).await?;
-    Ok(())
+    if check_room(config, machine, &target.name, replaces).await? {
+        notes.push(format!(
+            "machine {} gets the definition that the point has",
+            target.name
+        ));
+    }
+    // No warning depends on where the files go.
+    let place = |name: &str| {
+        point
+            .attachments
+            .iter()
+            .any(|file| file.name == name)
+            .then_some(Path::new(""))
+    };
+    let wishes = Wishes {
+        name: &target.name,
+        machine,
+        same_identity: target.same_identity,
+        networks: &target.networks,
+        disks: point
+            .disks
+            .iter()
+            .map(|disk| (disk.name.clone(), (PathBuf::new(), "qcow2")))
+            .collect(),
+        variables: place(VARIABLES),
+        firmware: place(FIRMWARE),
+        tpm_file: place(TPM_FILE),
+        exists: |path| Path::new(path).exists(),
+    };
+    notes.extend(renew(&before, &wishes).1);
+    Ok(notes)
 }
 
 impl Anew {

@@ -180,6 +180,13 @@ pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
         )),
         _ => {}
     }
+    let cards = before
+        .children("devices")
+        .flat_map(|devices| devices.children("interface"));
+    let had: Vec<String> = cards.filter_map(|card| Some(network(card)?.1)).collect();
+    for name in wishes.networks.keys().filter(|name| !had.contains(name)) {
+        notes.push(format!("the old machine had no card in network {name}"));
+    }
     for file in BOOT_FILES.iter().filter_map(|path| domain.at(path)).map(Element::text) {
         if !file.is_empty() && !(wishes.exists)(&file) {
             notes.push(format!(
@@ -286,6 +293,13 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
                 }
                 device.set("type", "pty");
             }
+            if let Some(log) = device
+                .child("log")
+                .and_then(of_host)
+                .filter(|_| device.name != "console")
+            {
+                notes.push(format!("a <{}> of the machine is not logged to {log}", device.name));
+            }
             device.drop_children(&["source", "protocol", "log"]);
         }
         // ◆ Also kinds that we do not know: no two machines may share what a device has on the host.
@@ -342,6 +356,14 @@ fn keeps_disk(disk: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) 
     }
 }
 
+/// The attribute by which a card names its network, and that name.
+fn network(card: &Element) -> Option<(&'static str, String)> {
+    let source = card.child("source")?;
+    ["network", "bridge", "dev"]
+        .into_iter()
+        .find_map(|kind| Some((kind, source.attribute(kind)?.to_owned())))
+}
+
 fn change_card(card: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) {
     if !wishes.same_identity {
         if card.child("portForward").is_some() {
@@ -366,10 +388,7 @@ fn change_card(card: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>)
                 .retain(|(name, _)| !matches!(name.as_str(), "interfaceid" | "instanceid"));
         }
     }
-    let network = card.child("source").and_then(|source| {
-        let mut kinds = ["network", "bridge", "dev"].into_iter();
-        kinds.find_map(|kind| Some((kind, source.attribute(kind)?.to_owned())))
-    });
+    let network = network(card);
     let here = network
         .as_ref()
         .and_then(|(kind, name)| Some((*kind, wishes.networks.get(name)?)));
@@ -387,7 +406,9 @@ fn change_card(card: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>)
     let link = Element::new("link").with("state", "down");
     card.nodes.push(Node::Element(link));
     notes.push(match network {
-        Some((_, name)) => format!("a network card is not connected: the old machine had it in network {name}"),
+        Some((_, name)) => format!(
+            "a network card is not connected without --network {name}=NETWORK: the old machine had it in network {name}"
+        ),
         None => String::from("a network card is not connected"),
     });
 }
@@ -523,7 +544,7 @@ mod tests {
         for kept in ["org.qemu.guest_agent.0", "'dimm'", "/dev/urandom"] {
             assert!(text.contains(kept), "no {kept} in {text}");
         }
-        assert_eq!(notes.len(), 7, "{notes:?}");
+        assert_eq!(notes.len(), 8, "{notes:?}");
         let same = Wishes {
             same_identity: true,
             ..wishes

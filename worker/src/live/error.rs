@@ -206,9 +206,9 @@ impl LiveError {
             Self::Hypervisor(error) => error.hint(),
             Self::File(error) => error.hint(),
             Self::NoDefinition(_) => Some("restore its disks without --machine"),
-            Self::Taken(_) => {
-                Some("choose another name; or replace a machine that is off, with --same-identity and --overwrite")
-            }
+            Self::Taken(_) => Some(
+                "choose another name without --same-identity; or replace that machine while it is off: its name, --same-identity and --overwrite",
+            ),
             Self::Unstarted { .. } => Some(
                 "correct its definition with `virsh edit`; where AppArmor refuses the socket, docs/serve.md has the rule for it",
             ),

@@ -33,13 +33,6 @@ pub(super) fn leave(target: &str) -> Order {
     ("block-job-cancel", json!({ "device": job(target) }))
 }
 
-/// The node of an image, by the answer to `query-block`.
-pub(super) fn node<'a>(disks: &'a [Value], image: &str) -> Option<&'a str> {
-    let mut images = disks.iter().map(|disk| &disk["inserted"]);
-    let found = images.find(|found| found["file"].as_str().is_some_and(|name| file(name) == image))?;
-    found["node-name"].as_str()
-}
-
 /// How far it is, by the answer to `query-block-jobs`. None: there is no such job.
 pub(super) fn progress(jobs: &[Value], target: &str) -> Option<Pulled> {
     let id = job(target);
@@ -71,12 +64,6 @@ mod tests {
             assert_eq!(file(name), "/vm/a.qcow2");
         }
         assert_eq!(file("json:{"), "json:{");
-        let disks = [
-            json!({ "device": "cd0" }),
-            json!({ "device": "", "inserted": { "file": described, "node-name": "libvirt-1-format" } }),
-        ];
-        assert_eq!(node(&disks, "/vm/a.qcow2"), Some("libvirt-1-format"));
-        assert_eq!(node(&disks, "/vm/b.qcow2"), None);
     }
 
     #[test]

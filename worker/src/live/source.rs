@@ -12,7 +12,7 @@ use tresor_vocabulary::causes::chain;
 
 use super::guard::steps::HANG_UP_MAX;
 use super::name;
-use super::trust::{Suspicion, windows};
+use super::trust::{Suspicion, last_clean, windows};
 use crate::blocking::blocking;
 use crate::extent::{self, Extent};
 use crate::nbd::{NbdClient, NbdError, NbdOptions};
@@ -114,6 +114,10 @@ pub async fn changes(
         suspicion.add(window, &allocated, &recorded[first..end], &parents[known..]);
     }
     let extents = extent::union(recorded, &suspicion.finish());
+    let last = last_clean(&parents, &extents, disk.size().min(parent.root().size));
+    let later = parents.iter().filter(|segment| Some(**segment) > last);
+    let later = later.map(|segment| Extent::new(segment * SEGMENT, SEGMENT).clip(Extent::new(0, disk.size())));
+    let extents = extent::union(&extents, &extent::normalise(later.collect()));
     Ok(Some(Changed { extents, parents }))
 }
 

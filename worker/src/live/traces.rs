@@ -13,7 +13,9 @@ use super::domain::{Domain, DomainDisk, volume};
 use super::hypervisor::{Hypervisor, HypervisorError, State};
 use super::plan::left_out;
 use super::{LiveError, name};
+use crate::blocking::blocking;
 use crate::qemu::{self, Contents};
+use crate::source::{self, DiskFormat, SourceError};
 
 /// Backing images that are followed.
 const CHAIN_MAX: usize = 64;
@@ -154,6 +156,12 @@ impl Cleanup {
 
     /// Removes bitmaps from a qcow2 image that no machine uses, and from its backing images.
     pub async fn image(&mut self, image: &Path, which: Which<'_>) {
+        // The bitmaps of a running QEMU are not in the file yet.
+        let path = image.to_owned();
+        let examined = blocking(move || source::examine(&path, DiskFormat::Qcow2, false, true).map(drop)).await;
+        if let Err(error @ SourceError::InUse { .. }) = examined {
+            return self.failed.push(format!("{error}; name its machine with --machine"));
+        }
         let mut next = Some(image.to_owned());
         for _ in 0..CHAIN_MAX {
             let Some(image) = next.take() else { return };

@@ -70,12 +70,29 @@ fn touches(set: &[Extent], of: Extent) -> bool {
     set.get(first).is_some_and(|extent| extent.offset < of.end())
 }
 
+/// The last complete segment in which the parent point has data, and which counts as unchanged.
+///
+/// ◆ QEMU remembers where a raw file has data, and does not forget that when the file is shrunk. [`Suspicion`] then sees no zeros. But a shrunk disk has lost its
+/// end. So every backup compares this segment, and reads the parent's later ones whole.
+pub fn last_clean(parents: &[u64], changed: &[Extent], size: u64) -> Option<u64> {
+    parents
+        .iter()
+        .copied()
+        .rfind(|segment| is_clean(*segment, changed, size))
+}
+
+fn is_clean(segment: u64, changed: &[Extent], size: u64) -> bool {
+    segment < size / SEGMENT && !touches(changed, Extent::new(segment * SEGMENT, SEGMENT))
+}
+
 /// Chooses segments to compare with the parent point, spread evenly over those that have data and count as unchanged. `size` is the smaller of both disks' sizes.
 /// `draw` is random, so that each backup looks elsewhere.
 pub fn samples(parents: &[u64], changed: &[Extent], size: u64, draw: u64) -> Vec<u64> {
-    let is_clean =
-        |segment: &u64| *segment < size / SEGMENT && !touches(changed, Extent::new(segment * SEGMENT, SEGMENT));
-    let clean: Vec<u64> = parents.iter().copied().filter(is_clean).collect();
+    let clean: Vec<u64> = parents
+        .iter()
+        .copied()
+        .filter(|segment| is_clean(*segment, changed, size))
+        .collect();
     let count = (clean.len() * SAMPLES_PERCENT / 100).min(SAMPLES_MAX);
     let first = draw.checked_rem(clean.len() as u64).unwrap_or(0) as usize;
     (0..count)
@@ -175,6 +192,13 @@ mod tests {
         // Grown from within the third segment: from there on it was read anyway.
         let grown = lies(&[segment(1), segment(2), segment(7)], &[], (2 * SEGMENT + 5, size));
         assert_eq!(grown, [segment(1)]);
+    }
+
+    #[test]
+    fn the_last_clean_segment_is_complete_and_untouched() {
+        let changed = [Extent::new(5 * SEGMENT + 1, 1)];
+        assert_eq!(last_clean(&[0, 3, 5, 6], &changed, 7 * SEGMENT - 1), Some(3));
+        assert_eq!(last_clean(&[5], &changed, 7 * SEGMENT), None);
     }
 
     #[test]

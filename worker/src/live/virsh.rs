@@ -14,8 +14,8 @@ use super::domain::{Domain, DomainError};
 use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, Pause, Pulled, State};
 use super::orders::redefinition;
 use super::plan::left_out;
-use super::pull;
 use super::xml::Element;
+use super::{bitmaps, pull};
 use crate::qemu::tool;
 use crate::qemu::{PrivateFolder, QemuError};
 
@@ -155,8 +155,12 @@ impl Virsh {
 
     /// What QEMU calls an image of a machine.
     async fn node(&self, doing: &'static str, machine: MachineId, image: &str) -> Result<String, HypervisorError> {
-        let disks = self.order(doing, machine, ("query-block", json!({}))).await?;
-        let node = disks.as_array().and_then(|disks| pull::node(disks, image));
+        // The guest's own node may be a filter above it, as with `copy_on_read`.
+        let domain = Domain::of(&self.domain(machine).await?);
+        let domain = domain.map_err(|source| HypervisorError::Unreadable { doing, source })?;
+        let nodes = bitmaps::nodes(self, machine).await?;
+        let disk = domain.disks.iter().find(|disk| disk.image.as_deref() == Some(image));
+        let node = disk.and_then(|disk| nodes.layers(disk).next());
         node.map(str::to_owned).ok_or_else(|| HypervisorError::Refused {
             doing,
             why: format!("the machine does not have {image}"),

@@ -32,7 +32,8 @@ pub async fn losses(
         let defined = domain.as_ref().and_then(|domain| domain.disk(name));
         if defined.is_some_and(|disk| disk.is_encrypted) {
             warnings.push(match placed.disk.source_kind.as_str() {
-                "nbd" => format!("disk {name} was encrypted on its host, but {path} is not encrypted"),
+                "nbd" if defines_machine => format!("disk {name} was encrypted on its host, but {path} is not encrypted"),
+                "nbd" => format!("disk {name} was encrypted on its host, but {path} is not encrypted; a machine opens it only without <encryption>"),
                 // Earlier versions read the image of a machine that was off as it was.
                 _ => format!(
                     "the point has disk {name} as a LUKS container; a machine needs it as a raw image, with its <encryption> element and its secret"

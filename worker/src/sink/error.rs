@@ -105,7 +105,7 @@ pub enum SinkError {
         why: &'static str,
     },
     /// By its name it would be something else.
-    #[error("{} has the name of {what}, but Tresor only writes {}", path.display(), DiskFormat::names())]
+    #[error("{} has the name of {what}, which chooses no format; the formats are {}", path.display(), DiskFormat::names())]
     OtherFormat {
         /// The target.
         path: PathBuf,

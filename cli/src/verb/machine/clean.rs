@@ -7,7 +7,7 @@ use tresor_proto::v1::Item;
 use tresor_worker::WorkerError;
 use tresor_worker::live::bare::Bare;
 use tresor_worker::live::domain::Domain;
-use tresor_worker::live::hypervisor::Hypervisor;
+use tresor_worker::live::hypervisor::{Hypervisor, State};
 use tresor_worker::live::traces::{Cleanup, Which};
 use tresor_worker::live::{Bitmaps, LiveError};
 
@@ -29,11 +29,23 @@ pub(in crate::verb) async fn run(app: &App, args: &WorkerCleanArgs) -> Result<An
     }
     if let Some(socket) = &args.qmp {
         let bare = Bare::new(socket);
+        if matches!(bare.state(bare.machine()).await, Ok(State::Off)) {
+            let nobody = format!("no QEMU runs at {}", socket.display());
+            return Err(CliError::usage_hint(nobody, "name the images of a machine that is off"));
+        }
         cleanup.machine(&bare, Bitmaps::Auto, bare.machine(), Which::All).await;
     }
     for image in &args.images {
         let image = image.canonicalize().map_err(CliError::file("find", image))?;
-        cleanup.image(&image, Which::All).await;
+        let mut magic = [0; 4];
+        let read = std::fs::File::open(&image).and_then(|mut file| file.read_exact(&mut magic));
+        match read.is_ok() && magic != *b"QFI\xfb" {
+            true => app.screen.note(&format!(
+                "{} is no qcow2 image, so it holds no bitmaps",
+                image.display()
+            )),
+            false => cleanup.image(&image, Which::All).await,
+        }
     }
     Ok(answer(app, &cleanup))
 }

@@ -217,6 +217,33 @@ fn long_a_raw_disk_is_read_by_its_changes_and_samples_find_another_writer() {
 }
 
 #[test]
+fn long_a_raw_disk_that_was_shrunk_and_grown_while_it_ran_loses_its_end_in_the_point_too() {
+    let Some(site) = Site::new("a raw disk that is shrunk") else {
+        return;
+    };
+    let mut machine = site.start(site.define("web", &[Raw], NOTHING_MORE));
+    machine.back_up();
+    machine.sh("virsh blockresize $M vda 6M; virsh blockresize $M vda 16M");
+    machine.disks.get_mut("vda").unwrap().1[6 * MIB..].fill(0);
+    machine.assert_restores(&machine.back_up().0, "shrunk and grown");
+}
+
+#[test]
+fn long_a_machine_with_copy_on_read_starts_at_once_and_leaves_no_socket() {
+    let Some(site) = Site::new("a start at once with copy_on_read") else {
+        return;
+    };
+    let defined = site.define("web", &[Qcow2], NOTHING_MORE);
+    site.sh("virsh dumpxml web | sed \"s/<driver name='qemu'/& copy_on_read='on'/\" >web.xml; virsh define web.xml");
+    site.start(defined).back_up();
+    site.done(&["restore", "web", "--machine", "now", "--start-now"]);
+    assert_eq!(
+        site.sh("virsh destroy now >/dev/null; qemu-img compare -q ones now/vda.qcow2; ls -A now"),
+        "domain.xml\nvda.qcow2\n"
+    );
+}
+
+#[test]
 fn long_a_machine_that_stays_off_is_read_in_full_once_and_after_each_write() {
     let Some(site) = Site::new("a machine that stays off") else {
         return;
@@ -321,6 +348,22 @@ fn long_a_restored_machine_shares_nothing_with_the_old_one_and_replaces_no_saved
     );
     let point = made.value()["point"].as_str().unwrap().to_owned();
     let (warnings, definition) = machine.assert_restores(&point, "devices");
+    let planned = site
+        .done(&[
+            "restore",
+            &point,
+            "--machine",
+            "back",
+            "--network",
+            "typo=lan",
+            "--dry-run",
+        ])
+        .value();
+    let planned = planned["warnings"].to_string();
+    assert!(
+        planned.contains("/pmem") && planned.contains("network typo"),
+        "{planned}"
+    );
     for shared in ["/pmem", "hubport"] {
         assert!(
             warnings.contains(shared) && !definition.contains(shared),

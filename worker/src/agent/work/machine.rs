@@ -643,12 +643,10 @@ impl With<'_> {
     ) -> Option<Why> {
         let prints = self.vault.vault.fingerprinter().ok()?;
         let size = disk.size().min(parent.root().size);
-        for segment in trust::samples(
-            &changed.parents,
-            &changed.extents,
-            size,
-            u64::from_le_bytes(random_bytes()),
-        ) {
+        let draw = u64::from_le_bytes(random_bytes());
+        let mut segments = trust::samples(&changed.parents, &changed.extents, size, draw);
+        segments.extend(trust::last_clean(&changed.parents, &changed.extents, size));
+        for segment in segments {
             *bytes += SEGMENT;
             match source::differs(disk, parent, &prints, segment).await {
                 Ok(false) => {}

@@ -91,6 +91,8 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
             Some(job.unless_stopped(Box::pin(anew)).await?)
         }
     };
+    let mut warnings = restore::losses(&reader, &manifest, (&placed, existing), anew.is_some()).await;
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let first = placed.first().map_or("", |placed| placed.disk.name.as_str());
     make_folder(&placed, &to).map_err(|source| WorkerError::sink(first, source))?;
     job.unless_stopped(refuse_wrong_names(&reader, &placed)).await?;
@@ -115,8 +117,6 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
     let outcomes = Box::pin(restored).await?;
     let mut counts = Counts::default();
     let mut disks = Vec::with_capacity(placed.len());
-    let mut warnings = restore::losses(&reader, &manifest, (&placed, existing), anew.is_some()).await;
-    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for (placed, outcome) in placed.iter().zip(outcomes) {
         warnings.extend(outcome.warnings);
         counts.bytes_read += outcome.bytes_fetched;

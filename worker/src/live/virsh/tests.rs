@@ -177,7 +177,8 @@ async fn qemu_waits_with_all_data_moved_and_libvirt_lets_go_afterwards() {
     let played = Played::new(&format!(
         r#"case "$*" in
 *query-block-jobs*) echo '{{"return":[{{"device":"tresor-pull-libvirt-1-format","status":"pending","offset":9,"len":9}}],"id":"libvirt-9"}}' ;;
-*query-block*) echo '{{"return":[{{"inserted":{{"node-name":"libvirt-1-format","file":"{image}"}}}}],"id":"libvirt-8"}}' ;;
+*query-named-block-nodes*) echo '{{"return":[{{"node-name":"libvirt-CoR-vda"}},{{"node-name":"libvirt-1-format"}}]}}' ;;
+dumpxml*) echo "<domain><name>web</name><uuid>{WEB}</uuid><devices><disk><source file='{image}' index='1'/><target dev='vda'/></disk></devices></domain>" ;;
 *block-job-cancel*) [ ! -e "$said.gone" ] || {{ echo '{{"id":"libvirt-7","error":{{"class":"DeviceNotActive","desc":"there is no such job"}}}}'; exit 0; }}
 touch "$said.gone"; echo '{{"return":{{}}}}' ;;
 *qemu-monitor-command*) echo '{{"return":{{}}}}' ;;
