@@ -15,8 +15,6 @@
 
 pub mod clocks;
 pub mod lead;
-#[cfg(test)]
-pub(crate) mod mutation;
 pub mod node;
 pub(crate) mod notify;
 pub(crate) mod peers;

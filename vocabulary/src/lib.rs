@@ -19,6 +19,7 @@
 //! - [`human`]: numbers, times and tables as people read them;
 //! - [`zone`]: time zones by their names;
 //! - [`seeded`]: random values that a test run can repeat;
+//! - [`row`]: a changed row of a replicated state machine;
 //! - [`rule`]: rules that tests take out, one at a time, to show that data are lost without them.
 //!
 //! **What belongs here:** a word or a habit that two crates need of which neither may know the other, and that must not
@@ -44,6 +45,7 @@ pub mod ids;
 pub mod key_file;
 pub mod level;
 pub mod pauses;
+pub mod row;
 pub mod rule;
 pub mod seeded;
 pub mod shell;

@@ -1,11 +1,11 @@
-//! Rules without which freeing space loses data. Tests take one out, and show that data are lost then.
+//! Rules without which Tresor loses data. Tests take one out, and show that data are lost then.
 //!
 //! The place that keeps a rule asks [`holds`]. Only the feature `mutations` can answer no, and only tests ask for that feature. Everywhere else the
 //! answer is a constant.
 //!
 //! [`without`] counts for one thread. So a test that uses it runs everything on one thread.
 
-/// A rule of the protocol that frees space.
+/// A rule of garbage collection, of replication between stores, or of the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// Rule 1: an index answers only with packs that its list calls good.
@@ -68,11 +68,25 @@ pub enum Rule {
     Newest,
     /// Stores: a cycle makes no list as long as only a store that does not answer has a point.
     Unseen,
+    /// Log: a report counts only with the newest epoch of its job.
+    Epoch,
+    /// Log: each lease gets a new session number.
+    Session,
+    /// Log: an aborted session cannot commit.
+    Abort,
+    /// Log: an occurrence of a schedule becomes at most one job.
+    Occurrence,
+    /// Log: a commit fails if an index slot on which it relies has moved.
+    Slots,
+    /// Log: a slot keeps its data only if the same incarnation of the worker used the database last.
+    Lineage,
+    /// Log: a read waits until a majority has confirmed the leader.
+    Barrier,
 }
 
 impl Rule {
     /// All of them.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 37] = [
         Self::Good,
         Self::Newer,
         Self::Leaf,
@@ -103,6 +117,13 @@ impl Rule {
         Self::Doubt,
         Self::Newest,
         Self::Unseen,
+        Self::Epoch,
+        Self::Session,
+        Self::Abort,
+        Self::Occurrence,
+        Self::Slots,
+        Self::Lineage,
+        Self::Barrier,
     ];
 }
 

@@ -3,7 +3,7 @@
 use tresor_vocabulary::ids::WorkerId;
 
 use super::presence::Presence;
-use crate::security::authority::NODE_LIFETIME;
+use crate::state::certificates::NODE_LIFETIME;
 use crate::state::command::Command;
 use crate::state::entry::Time;
 use crate::state::{BATCH_MAX, State};

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use tresor_vocabulary::ids::MemberId;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::clock::{Agreement, Clock, STEADY, Stamp, median};
 use super::error::NodeError;
@@ -25,8 +26,6 @@ use crate::lead::skills::Skills;
 use crate::lead::slots::Moves;
 use crate::lead::timing::Timing;
 use crate::lead::{copies, hosts, sweeps};
-#[cfg(test)]
-use crate::mutation::{Mutation, mutated};
 use crate::raft::{self, NotRead};
 use crate::raft::{
     ChangeLost, Config, Core, CoreError, NotChanged, NotProposed, NotTransferred, Outgoing, Refused, SendSnapshot,
@@ -258,8 +257,7 @@ impl<T: Tables> Driver<T> {
 
     /// Takes a question. Its answer comes out of [`Self::process`].
     pub fn ask(&mut self, number: u64, ask: Ask, now: Now) {
-        #[cfg(test)]
-        if matches!(ask, Ask::Barrier) && mutated(Mutation::UnconfirmedReads) {
+        if matches!(ask, Ask::Barrier) && !holds(Rule::Barrier) {
             self.answers.push((number, Ok(Answer::Done)));
             return;
         }

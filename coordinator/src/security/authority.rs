@@ -19,13 +19,11 @@ use tresor_vocabulary::ids::hex;
 use zeroize::Zeroizing;
 
 use super::wrapping::{ClusterKey, Purpose, WrapError};
+use crate::state::certificates::NODE_LIFETIME;
 
 /// How long the authority's certificate is good: longer than hardware, shorter than the word of its algorithm. A cluster that grows older
 /// makes a new authority and joins its nodes again.
 pub(crate) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-/// How long a node's certificate is valid. So a stolen disk is useful for at most a month, even if nobody asks the log. A node that
-/// was off during a holiday comes back by itself. With renewal at a third left, a cluster of a thousand nodes has 50 renewals a day.
-pub(crate) const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// How long before now a certificate becomes valid. Clocks without time servers differ by minutes, and a wrong summer time makes an hour.
 pub(crate) const CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 /// Longest request that is read, bytes. Ours have about 250.

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MemberId, PointId, SessionId, WorkerId};
 
+use super::mutation::disk_lie;
 use super::network::{Event, Network, Place};
 use crate::lead::placement;
 use crate::lead::plans::Plans;
 use crate::lead::presence::{BeatAnswer, SaidLease};
 use crate::lead::retries;
-use crate::mutation::disk_lie;
 use crate::node::driver::{Answer, Ask, Did, Driver, Now, Sender, TICK_MS};
 use crate::node::error::NodeError;
 use crate::node::handle::Membership as Change;

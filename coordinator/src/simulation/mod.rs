@@ -4,11 +4,12 @@
 //! disks are not real. Leaders, workers and links fail at random; then all is healed, and what must hold is checked ([`check`]). A failing seed says how
 //! to replay it, and a run repeats exactly.
 //!
-//! That the checks can fail is shown by mutations ([`crate::mutation`]): rules taken out of the production code, each of which must be found.
+//! That the checks can fail is shown by mutations ([`mutation`]): rules taken out of the production code, each of which must be found.
 
 mod check;
 mod client;
 mod member;
+mod mutation;
 mod network;
 mod tests;
 mod worker;

@@ -1,5 +1,7 @@
+use tresor_vocabulary::rule::Rule;
+
+use super::mutation::{Mutation, with_mutation};
 use super::world::{Report, World};
-use crate::mutation::{Mutation, with_mutation};
 use crate::store::faulty::Lie;
 use tresor_testkit::random::for_seeds;
 
@@ -97,35 +99,35 @@ fn rows_stored_without_their_entry_are_found() {
 
 #[test]
 fn a_stale_epoch_that_completes_a_job_is_found() {
-    assert_found(Mutation::StaleEpoch, 5);
+    assert_found(Mutation::Without(Rule::Epoch), 5);
 }
 
 #[test]
 fn a_session_number_used_again_is_found() {
-    assert_found(Mutation::SessionReused, 1);
+    assert_found(Mutation::Without(Rule::Session), 1);
 }
 
 #[test]
 fn a_commit_of_an_aborted_session_is_found() {
-    assert_found(Mutation::AbortedCommits, 6);
+    assert_found(Mutation::Without(Rule::Abort), 6);
 }
 
 #[test]
 fn an_occurrence_that_becomes_two_jobs_is_found() {
-    assert_found(Mutation::OccurrenceTwice, 2);
+    assert_found(Mutation::Without(Rule::Occurrence), 2);
 }
 
 #[test]
 fn a_commit_that_rests_on_a_moved_slot_is_found() {
-    assert_found(Mutation::MovedSlots, 3);
+    assert_found(Mutation::Without(Rule::Slots), 3);
 }
 
 #[test]
 fn a_slot_that_is_said_to_be_kept_and_was_not_is_found() {
-    assert_found(Mutation::Lineage, 2);
+    assert_found(Mutation::Without(Rule::Lineage), 2);
 }
 
 #[test]
 fn a_read_that_no_majority_confirmed_is_found() {
-    assert_found(Mutation::UnconfirmedReads, 0);
+    assert_found(Mutation::Without(Rule::Barrier), 0);
 }

@@ -6,12 +6,18 @@
 //!
 //! The leader decides which one is newer, and proposes the note ([`crate::lead::certificates::used_certificates`]). This module only keeps it.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::WorkerId;
 
 use super::State;
 use super::reply::{Refusal, Reply};
 use super::texts::check_batch;
+
+/// How long a node's certificate is valid. So a stolen disk is useful for at most a month, even if nobody asks the log. A node that
+/// was off during a holiday comes back by itself. With renewal at a third left, a cluster of a thousand nodes has 50 renewals a day.
+pub(crate) const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The newest certificate that a worker used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

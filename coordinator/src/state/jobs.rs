@@ -4,6 +4,7 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId};
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::{Failure, JobSpec, MachineTarget, RestoreTarget, Work};
 use super::entry::Actor;
@@ -14,8 +15,6 @@ use super::rows::{Job, JobState, VaultState};
 use super::texts::{check_batch, check_blob, check_label, check_labels, check_line, check_path};
 use super::views::Change::{Comes, Goes};
 use super::{ENDED_JOBS_MAX, OPEN_JOBS_MAX, State};
-#[cfg(test)]
-use crate::mutation::{Mutation, mutated};
 
 impl State {
     pub(super) fn job(&self, id: JobId) -> Result<&Job, Refusal> {
@@ -113,8 +112,7 @@ impl State {
         }
         // ◆ A scheduled time becomes a job only once, whichever leader saw that it was due.
         let is_old = matches!((spec.occurrence, item.last_occurrence), (Some(due), Some(last)) if due <= last);
-        #[cfg(test)]
-        let is_old = is_old && !mutated(Mutation::OccurrenceTwice);
+        let is_old = is_old && holds(Rule::Occurrence);
         if is_old {
             return Err(Refusal::fenced(
                 "this occurrence of the schedule has become a job already",
@@ -192,8 +190,7 @@ impl State {
         self.views.note_job(Comes, id, &job, needs!(self));
         self.jobs.insert(id, job);
         let last = spec.occurrence;
-        #[cfg(test)]
-        let last = last.filter(|_| !mutated(Mutation::OccurrenceTwice));
+        let last = last.filter(|_| holds(Rule::Occurrence));
         if spec.occurrence.is_some() {
             for item in spec.work.items() {
                 if let Some(item) = self.items.get_mut(item) {

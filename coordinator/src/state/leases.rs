@@ -8,6 +8,7 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
 use tresor_vocabulary::level::Level;
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::audit::Described;
 use super::command::{CommittedPoint, Completion, Failure, Outcome, VaultClaim, Work};
@@ -20,8 +21,6 @@ use super::stores::{StoreTask, Stores};
 use super::texts::{check_batch, shortened};
 use super::views::Change::{Comes, Goes};
 use super::{APART_MAX, ATTEMPTS_KEPT, POINTS_MAX, State};
-#[cfg(test)]
-use crate::mutation::{Mutation, mutated};
 
 /// Longest text of a failure that is kept, bytes: eight attempts of every remembered job may have one.
 const FAILURE_TEXT_MAX: usize = 1024;
@@ -86,9 +85,8 @@ impl State {
         let pins = self.pins_of(job.spec.vault, &job.spec.work)?;
         let (epoch, session) = (Epoch(index), SessionId(index));
         let copies_to = job.copies_to();
-        #[cfg(test)]
         let session = match job.attempts.last() {
-            Some(before) if mutated(Mutation::SessionReused) => before.session,
+            Some(before) if !holds(Rule::Session) => before.session,
             _ => session,
         };
         let row = Session {
@@ -162,8 +160,7 @@ impl State {
         let job = self.job(id)?;
         match job.running() {
             Some(attempt) if attempt.epoch == epoch => Ok((job, attempt)),
-            #[cfg(test)]
-            running if mutated(running.map_or(Mutation::AbortedCommits, |_| Mutation::StaleEpoch)) => {
+            running if !holds(running.map_or(Rule::Abort, |_| Rule::Epoch)) => {
                 let newest = running.or(job.attempts.last());
                 newest
                     .map(|attempt| (job, attempt))
@@ -180,8 +177,7 @@ impl State {
     pub(super) fn check_speaker(actor: &Actor, attempt: &Attempt) -> Result<(), Refusal> {
         match actor {
             Actor::Cluster => Ok(()),
-            #[cfg(test)]
-            Actor::Worker(_) if mutated(Mutation::StaleEpoch) => Ok(()),
+            Actor::Worker(_) if !holds(Rule::Epoch) => Ok(()),
             Actor::Worker(worker) if *worker == attempt.worker => Ok(()),
             other => Err(Refusal::denied(format!("{other} does not have this lease"))),
         }
@@ -318,8 +314,7 @@ impl State {
         let (job, attempt) = self.attempt(id, completion.epoch)?;
         Self::check_speaker(actor, attempt)?;
         let is_open = attempt.session == completion.session && self.sessions.contains(&completion.session);
-        #[cfg(test)]
-        let is_open = is_open || mutated(Mutation::StaleEpoch) || mutated(Mutation::AbortedCommits);
+        let is_open = is_open || !holds(Rule::Epoch) || !holds(Rule::Abort);
         if !is_open {
             return Err(Refusal::fenced(format!("session {} is not open", completion.session)));
         }

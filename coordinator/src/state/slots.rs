@@ -8,13 +8,12 @@
 //! - A worker that is removed or no longer serves loses its slots with that entry. They belong to nobody until the next grant.
 
 use tresor_vocabulary::ids::{SessionId, WorkerId};
+use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
 use super::reply::{Refusal, Reply};
 use super::rows::Slot;
 use super::texts::check_batch;
-#[cfg(test)]
-use crate::mutation::{Mutation, mutated};
 
 /// Shares of the index, by the first twelve bits of an id.
 pub const SLOTS: u16 = 4096;
@@ -51,8 +50,7 @@ impl State {
             let before = self.slots.get(slot);
             let is_kept =
                 |before: &&Slot| before.worker == *worker && row.kept_life == Some(before.life) && !before.lacks;
-            #[cfg(test)]
-            let is_kept = |before: &&Slot| is_kept(before) || before.worker == *worker && mutated(Mutation::Lineage);
+            let is_kept = |before: &&Slot| is_kept(before) || before.worker == *worker && !holds(Rule::Lineage);
             let since = before.filter(is_kept).map_or(index, |before| before.since);
             let row = Slot {
                 worker: *worker,
@@ -82,8 +80,7 @@ impl State {
     /// ◆ Refuses a commit that rests on answers of an owner whose slot was granted anew since.
     pub(super) fn check_slots(&self, session: SessionId, used: &[u8], slot_map: u64) -> Result<(), Refusal> {
         check_bits("slots", used)?;
-        #[cfg(test)]
-        if mutated(Mutation::MovedSlots) {
+        if !holds(Rule::Slots) {
             return Ok(());
         }
         for (byte, bits) in used.iter().enumerate() {

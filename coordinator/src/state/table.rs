@@ -6,11 +6,10 @@ use std::ops::Bound;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+pub(crate) use tresor_vocabulary::row::RowChange;
 
 use super::error::LoadError;
 use super::reply::Refusal;
-
-pub(crate) use crate::store::RowChange;
 
 /// The form of rows written now. A row of another form is refused, never guessed.
 const ROW_FORM: u8 = 1;

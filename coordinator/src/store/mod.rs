@@ -24,6 +24,7 @@
 pub(crate) mod conformance;
 mod encode;
 mod error;
+#[cfg(test)]
 pub mod faulty;
 mod incoming;
 mod log;
@@ -49,8 +50,9 @@ pub use incoming::PIECE_BYTES_MAX;
 pub use log::RECENT_BYTES_MAX;
 pub(crate) use outgoing::Outgoing;
 pub use outgoing::{PIECE_BYTES, SnapshotEnd, SnapshotPiece};
+pub use tresor_vocabulary::row::RowChange;
 pub use types::{ADDRESS_BYTES_MAX, MEMBERS_MAX, Membership, Row, Stamp};
-pub(crate) use types::{Entry, EntryKind, HardState, Member, Position, RowChange};
+pub(crate) use types::{Entry, EntryKind, HardState, Member, Position};
 
 /// A member's store.
 pub struct Store<T: Tables> {

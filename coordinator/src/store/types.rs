@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::MemberId;
+use tresor_vocabulary::row::RowChange;
 
 /// Members of a cluster at one time, learners included. Five voters are plenty; the rest is room for replacing them.
 pub const MEMBERS_MAX: usize = 16;
@@ -66,16 +67,6 @@ pub struct HardState {
     pub vote: u64,
     /// The last entry known to be committed.
     pub commit: u64,
-}
-
-/// A row of the state machine, changed or removed by an entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RowChange {
-    /// The machine's own numbering of its tables, below 255.
-    pub table: u8,
-    pub key: Vec<u8>,
-    /// The row's content from now on; nothing removes it.
-    pub value: Option<Vec<u8>>,
 }
 
 /// A row of the state machine.

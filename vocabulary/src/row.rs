@@ -1,0 +1,12 @@
+//! The changes that a state machine hands to the store of its Raft log.
+
+/// A row of the state machine, changed or removed by an entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RowChange {
+    /// The machine's own numbering of its tables, below 255.
+    pub table: u8,
+    /// The row's key.
+    pub key: Vec<u8>,
+    /// The row's content from now on; nothing removes it.
+    pub value: Option<Vec<u8>>,
+}
