@@ -14,6 +14,7 @@ use tresor_worker::WorkerError;
 use tresor_worker::control::ControlError;
 use tresor_worker::guest_files::FilesError;
 use tresor_worker::home::HomeError;
+use tresor_worker::live::LiveError;
 
 use self::cluster::ClusterError;
 use crate::exit::Failure;
@@ -86,8 +87,11 @@ impl CliError {
             Self::While(_, source) => source.failure(),
             Self::Storage(error) => failure_of_storage(error),
             Self::Worker(WorkerError::Storage(error)) => failure_of_storage(error),
-            Self::Worker(WorkerError::Files(error)) if error.is_of_machine() => Failure::Machine(error.kind()),
-            Self::Worker(error @ (WorkerError::Source { .. } | WorkerError::Sink { .. } | WorkerError::Machine(_))) => {
+            Self::Worker(error) if error.component().is_some_and(FilesError::is_of_machine) => {
+                Failure::Machine(error.kind())
+            }
+            Self::Worker(error) if error.component::<LiveError>().is_some() => Failure::Machine(error.kind()),
+            Self::Worker(error @ (WorkerError::Source { .. } | WorkerError::Sink { .. })) => {
                 Failure::Machine(error.kind())
             }
             Self::Worker(error) => Failure::Vault(error.kind()),

@@ -7,7 +7,9 @@ use tresor_storage::vault::VaultError;
 use tresor_vocabulary::failure::Kind;
 use tresor_worker::WorkerError;
 use tresor_worker::control::ControlError;
+use tresor_worker::guest_files::FilesError;
 use tresor_worker::home::HomeError;
+use tresor_worker::live::LiveError;
 
 use crate::error::CliError;
 use crate::exit::Failure;
@@ -30,10 +32,15 @@ pub(crate) fn hint(error: &CliError, vault: &str) -> Option<String> {
         CliError::Worker(WorkerError::Sink { source, .. }) => {
             source.hint().map(String::from).or_else(|| of_machine(source.kind()))
         }
-        CliError::Worker(WorkerError::Machine(error)) => error.hint().or_else(|| of_machine(error.kind())),
-        CliError::Worker(WorkerError::Files(error)) => {
-            error.hint().map(String::from).or_else(|| of_machine(error.kind()))
-        }
+        CliError::Worker(error) if error.component::<LiveError>().is_some() => error
+            .component()
+            .and_then(LiveError::hint)
+            .or_else(|| of_machine(error.kind())),
+        CliError::Worker(error) if error.component::<FilesError>().is_some() => error
+            .component()
+            .and_then(FilesError::hint)
+            .map(String::from)
+            .or_else(|| of_machine(error.kind())),
         CliError::Worker(WorkerError::Changed { .. }) => Some(String::from(
             "stop the machine, back up a snapshot of the disk, or use --allow-live, which marks the point as live",
         )),

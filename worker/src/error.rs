@@ -1,16 +1,15 @@
 //! Errors of a job.
 
+use std::error::Error;
+use std::fmt;
+
 use tresor_vocabulary::failure::Kind;
 
 use crate::control::ControlError;
-use crate::copies::CopyError;
-use crate::guest_files::FilesError;
 use crate::home::HomeError;
 use crate::index::OpenError;
-use crate::live::LiveError;
 use crate::sink::SinkError;
 use crate::source::SourceError;
-use crate::sweep::SweepError;
 
 /// Why a job failed.
 #[derive(Debug, thiserror::Error)]
@@ -34,24 +33,15 @@ pub enum WorkerError {
         /// What happened.
         source: SinkError,
     },
-    /// The machine that runs.
-    #[error(transparent)]
-    Machine(#[from] LiveError),
     /// Who decides.
     #[error(transparent)]
     Control(#[from] ControlError),
     /// The home and its vaults.
     #[error(transparent)]
     Home(#[from] HomeError),
-    /// A part of a cycle that frees space.
+    /// An error of a crate that builds on the pipelines. [`Self::component`] returns it by its type.
     #[error(transparent)]
-    Sweep(#[from] SweepError),
-    /// A copy to one of several stores.
-    #[error(transparent)]
-    Copy(#[from] CopyError),
-    /// Files of a point.
-    #[error(transparent)]
-    Files(#[from] FilesError),
+    Component(ComponentError),
     /// The disk was written to while it was read.
     #[error("disk {disk} changed while it was read: {why}")]
     Changed {
@@ -68,6 +58,25 @@ pub enum WorkerError {
     Interrupted,
 }
 
+/// The error of a component, such as the hypervisor or garbage collection. It passes through the pipelines, which do not know its type.
+#[derive(Debug)]
+pub struct ComponentError {
+    kind: Kind,
+    error: Box<dyn Error + Send + Sync>,
+}
+
+impl fmt::Display for ComponentError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(f)
+    }
+}
+
+impl Error for ComponentError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        self.error.source()
+    }
+}
+
 impl WorkerError {
     /// What helps.
     pub fn kind(&self) -> Kind {
@@ -75,14 +84,25 @@ impl WorkerError {
             Self::Storage(e) => e.kind(),
             Self::Source { source, .. } => source.kind(),
             Self::Sink { source, .. } => source.kind(),
-            Self::Machine(e) => e.kind(),
             Self::Control(e) => e.kind(),
             Self::Home(e) => e.kind(),
-            Self::Sweep(e) => e.kind(),
-            Self::Copy(e) => e.kind(),
-            Self::Files(e) => e.kind(),
+            Self::Component(e) => e.kind,
             Self::Changed { .. } => Kind::Invalid,
             Self::Threads(_) | Self::Interrupted => Kind::Retry,
+        }
+    }
+
+    /// Wraps the error of a component.
+    pub fn of_component(kind: Kind, error: impl Error + Send + Sync + 'static) -> Self {
+        let error = Box::new(error);
+        Self::Component(ComponentError { kind, error })
+    }
+
+    /// The wrapped error of a component, if it has this type.
+    pub fn component<E: Error + 'static>(&self) -> Option<&E> {
+        match self {
+            Self::Component(component) => component.error.downcast_ref(),
+            _ => None,
         }
     }
 
@@ -112,6 +132,7 @@ impl From<OpenError> for WorkerError {
 }
 
 /// Errors that become one of `$to` as another one that does.
+#[macro_export]
 macro_rules! from_through {
     ($to:ty, $through:ty: $($kind:ty),+) => {$(
         impl From<$kind> for $to {
@@ -121,6 +142,6 @@ macro_rules! from_through {
         }
     )+};
 }
-pub(crate) use from_through;
+pub use from_through;
 
 from_through!(WorkerError, tresor_storage::Error: tresor_storage::FormatError, tresor_storage::keys::KeyError);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_storage::bounds::{GRAIN, SEGMENT};
@@ -14,29 +15,13 @@ use tresor_storage::vault::{Vault, VaultReader};
 use tresor_storage::{Doing as _, FormatError, Result};
 
 use crate::blocking::lock;
+use crate::nbd::server::{ExportError, Exported};
+pub use crate::nbd::server::{Piece, Stretch};
 
 /// Leaves that are kept, about 10 KB each: reads of a machine that boots come back to the same places.
 const LEAVES_KEPT: usize = 256;
 /// Leaves or chunks of one read that are fetched at once.
 const IN_FLIGHT: usize = 16;
-
-/// Some bytes of a disk.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Piece {
-    /// As they are; they may be zeros.
-    Data(Bytes),
-    /// So many zeros.
-    Hole(u64),
-}
-
-/// A part of a disk that is a hole as a whole, or has data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stretch {
-    /// In bytes.
-    pub length: u64,
-    /// It reads as zeros, and nothing is stored for it.
-    pub is_hole: bool,
-}
 
 /// A disk of a recovery point. Everything that it gives was checked by tag and by name.
 pub struct PointDisk {
@@ -44,6 +29,21 @@ pub struct PointDisk {
     tree: Tree,
     /// By segment; the one that was used last is the last.
     leaves: Mutex<Vec<(u64, Arc<Leaf>)>>,
+}
+
+#[async_trait]
+impl Exported for PointDisk {
+    fn size(&self) -> u64 {
+        Self::size(self)
+    }
+
+    async fn read(&self, offset: u64, length: u64) -> std::result::Result<Vec<Piece>, ExportError> {
+        Ok(Self::read(self, offset, length).await?)
+    }
+
+    async fn stretches(&self, range: Range<u64>) -> std::result::Result<Vec<Stretch>, ExportError> {
+        Ok(Self::stretches(self, range).await?)
+    }
 }
 
 /// A part of a disk that lies in one entry of a leaf.

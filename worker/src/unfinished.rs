@@ -50,7 +50,7 @@ impl Mark {
             tag: tag_of(&id, ids),
             id,
             point: point.to_string(),
-            since: crate::home::now(),
+            since: crate::clock::now(),
         }
     }
 

@@ -250,7 +250,7 @@ impl Host {
             .map_err(|error| failed("could not start the node of this home", error))?;
         if self.upkeep == Upkeep::Own {
             // A machine may run from a point, though the command that started it has ended.
-            let served = tresor_worker::apart::left(&place.worker()).await;
+            let served = tresor_worker::processes::left(&place.worker()).await;
             let served = served.map_err(|error| failed("could not start the node of this home", error))?;
             let ending = embedded::end_leftovers(&self.handle, &(awaited | &served)).await;
             ending.map_err(|error| failed("could not start the node of this home", error))?;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::calls::{Patience, repeat};
-use super::error::JobError;
+use super::job_error::JobError;
 use super::port::{CallError, Coordinator, LeaseId};
 use super::progress::Stop;
-use crate::WorkerError;
+use crate::error::WorkerError;
 
 /// What it takes to ask for an attempt. Clones ask for the same one.
 #[derive(Clone)]

@@ -246,8 +246,8 @@ impl<C: Channels> Coordinator for Client<C> {
         wire::registered(answer)
     }
 
-    async fn next_lease(&self, life: Life, free: u32, wait: Duration) -> Result<Option<Offer>, CallError> {
-        let message = wire::next_lease(life, free, wait);
+    async fn next_lease(&self, life: Life, free: u32, wait: Duration, files: bool) -> Result<Option<Offer>, CallError> {
+        let message = wire::next_lease(life, free, wait, files);
         let deadline = wait + POLL_SLACK;
         wire::offer(one_try!(self, deadline, next_lease(message))?)
     }

@@ -24,8 +24,9 @@ use tresor_vocabulary::ids::PointId;
 use super::asking::Asking;
 use super::calls::{Patience, repeat};
 use super::control::LeaseControl;
-use super::error::JobError;
 use super::failure::Failure;
+use super::hints::failure_of;
+use super::job_error::JobError;
 use super::log::ASKED;
 use super::port::store::{StoreTask, StoreWork};
 use super::port::{CallError, Completion, Coordinator, Lease, Life, Outcome, Work};
@@ -34,14 +35,14 @@ use super::store_reports::StoreReports;
 use super::vaults::{JobVault, Meter, Vaults};
 use super::wire::millis;
 use super::work::{self, Done};
-use crate::WorkerError;
 use crate::apart::Apart;
-use crate::apart::processes::Processes;
 use crate::backup::Effort;
 use crate::control::Session;
 use crate::damage::of_harm;
+use crate::error::WorkerError;
 use crate::live::LiveConfig;
 use crate::metrics::{DONE, LOST, Metrics, STOPPED};
+use crate::processes::Processes;
 use crate::progress::Stage as Times;
 use crate::relay::relayed;
 use crate::slots::{Routed, Slots};
@@ -65,6 +66,8 @@ pub(crate) struct Job {
     pub(crate) apart: Option<Apart>,
     /// Those that are there.
     pub(crate) processes: Arc<Processes>,
+    /// Points that jobs have opened for file-level restores.
+    pub(crate) open_points: crate::guest_files::Desk,
     pub(crate) life: Life,
     pub(crate) begun: Instant,
     pub(crate) activity: Arc<Activity>,
@@ -400,7 +403,7 @@ async fn complete(job: &Job, completion: Completion) -> &'static str {
                 tracing::warn!(%error, "the attempt succeeded, but its lease had ended");
                 return LOST;
             }
-            let failure = Failure::of(&JobError::of_call("report the end of the job", error), ("", ""), None);
+            let failure = failure_of(&JobError::of_call("report the end of the job", error), ("", ""), None);
             report(job, &failure).await;
             failure.kind.word()
         }
@@ -434,10 +437,10 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
                 _ => tracing::warn!(target: ASKED, ?kind, error = chain, interrupted, "attempt failed"),
             }
             let vault = &job.lease.vault;
-            Failure::of(error, (&vault.name, &vault.url), job.lease.work.item())
+            failure_of(error, (&vault.name, &vault.url), job.lease.work.item())
         }
     };
-    let failure = failure.kept_open(&job.processes, job.lease.id.job);
+    let failure = job.processes.keep_open(job.lease.id.job, failure);
     report(job, &failure).await;
     match job.stop.cause() {
         Some(StopCause::Stopping | StopCause::Renewed) => STOPPED,

@@ -11,16 +11,19 @@ use tresor_proto::v1;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::JobId;
 
-use super::error::JobError;
 use super::failure::Failure;
+use super::hints::failure_of;
+use super::job_error::JobError;
+use super::paths::source_spec;
 use super::port::{Coordinator, LeaseVault, Life, RestoreWork, WorkDisk};
 use super::vaults::Vaults;
 use super::wire;
-use super::work::{place_of, refuse_saved, source_spec};
+use super::work::{place_of, refuse_saved};
 use crate::blocking::blocking;
 use crate::control::manifests::read_logged;
+use crate::live::losses;
 use crate::live::{LiveConfig, LiveError, anew, now};
-use crate::restore::{Existing, choose_disks, losses, merge_gap, outlook, place_disks};
+use crate::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
 use crate::source;
 
 /// Longest look: a disk may be on a server that is away, and a person waits.
@@ -80,7 +83,7 @@ impl Looker {
         let work = wire::restore_work(restore).map_err(malformed)?;
         let vault = wire::lease_vault(vault).map_err(malformed)?;
         match tokio::time::timeout(PLAN_MAX, Box::pin(self.plan(&work, &vault, starts_now))).await {
-            Ok(planned) => planned.map_err(|error| Failure::of(&error, (&vault.name, &vault.url), None)),
+            Ok(planned) => planned.map_err(|error| failure_of(&error, (&vault.name, &vault.url), None)),
             Err(_) => Err(Failure::new(
                 Kind::Retry,
                 format!("vault {} or the target did not answer in time", vault.name),
@@ -143,7 +146,7 @@ impl Looker {
 /// Notes why the restore would not begin, unless another reason is known already.
 fn refuse(plan: &mut v1::RestorePlan, error: &JobError, vault: &LeaseVault) {
     if plan.refused.is_empty() {
-        let failure = Failure::of(error, (&vault.name, &vault.url), None);
+        let failure = failure_of(error, (&vault.name, &vault.url), None);
         (plan.refused, plan.hint) = (failure.message, failure.hint);
     }
 }

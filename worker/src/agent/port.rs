@@ -4,6 +4,7 @@
 //! ([`CallError::Unanswered`]). Repeating a change is safe, because the coordinator recognises it by job and epoch.
 
 pub mod apart;
+pub mod guest;
 pub mod machine;
 pub mod store;
 pub mod sweep;
@@ -34,12 +35,12 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, SessionId
 
 use self::apart::{FilesWork, ServeWork};
 use self::machine::{MachineTarget, MachineWork, MachinesMade, Next, Reached, SeenMachine};
-use self::store::{Copied, OwedRow, StoreWork, VaultStore};
-use self::sweep::{ItemShare, SweepWork, Swept};
+use self::store::{Copied, OwedRow, StoreTask, StoreWork, VaultStore};
+use self::sweep::{ItemShare, SweepStep, SweepWork, Swept};
 use super::failure::Failure;
 use crate::control::lists::LogLists;
 use crate::limits::{LimitsTold, ShareSaid, SharesGiven};
-use crate::slots::{IndexUse, SlotMap};
+use crate::slots::map::{IndexUse, SlotMap};
 
 /// A lease: the job, and the fence of this attempt at it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -213,6 +214,20 @@ pub enum Work {
 }
 
 impl Work {
+    /// Whether it must end when its lease is over by the worker's own clock. The agent's module `lease` has the argument.
+    pub(crate) fn stops_without_lease(&self) -> bool {
+        match self {
+            Self::Restore(_) | Self::Claim { .. } | Self::Keys { .. } | Self::Delete { .. } => true,
+            // Another attempt may put a list meanwhile. Only what deletes must not go on.
+            Self::Sweep(work) => work.step == SweepStep::Delete,
+            // ◆ Two copy jobs may bring the same, but only one may delete.
+            Self::Store(work) => !matches!(work.task, StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check),
+            Self::Backup(_) | Self::Verify(_) | Self::Catalogue { .. } => false,
+            // They only read, or belong to one process on this host, which the next attempt finds.
+            Self::Serve(_) | Self::Files(_) | Self::Start(_) => false,
+        }
+    }
+
     /// Its word, for messages.
     pub fn name(&self) -> &'static str {
         match self {
@@ -582,7 +597,9 @@ pub trait Coordinator: Send + Sync + 'static {
     async fn register(&self, life: Life, facts: &Facts) -> Result<Registered, CallError>;
 
     /// Waits at most `wait` for work. Dropped half way, a lease may have been given that nobody heard of: it runs out.
-    async fn next_lease(&self, life: Life, free: u32, wait: Duration) -> Result<Option<Offer>, CallError>;
+    ///
+    /// `files` says whether this worker can do file-level restores.
+    async fn next_lease(&self, life: Life, free: u32, wait: Duration, files: bool) -> Result<Option<Offer>, CallError>;
 
     /// Sends a heartbeat. It renews this worker's leases, and reports their progress. It also reports the share of each
     /// limit that the worker uses, and for how much work, and how full stores are. `apart` has the jobs, with the points that they read,

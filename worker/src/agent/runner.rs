@@ -33,10 +33,11 @@ use super::port::{Beat, CallError, Coordinator, Lease, LeaseId, Life, Offer, Reg
 use super::progress::StopCause;
 use super::running::{Ended, Leaving, Running};
 use super::vaults::Vaults;
-use crate::apart::processes::{Over, Processes};
+use crate::guest_files;
 use crate::helpers::Desk;
 use crate::limits::{Limits, PENDING_PAUSE};
 use crate::live::discover;
+use crate::processes::{Over, Processes};
 use crate::slots::Slots;
 use crate::slots::watch::follow;
 
@@ -93,6 +94,7 @@ pub(super) struct Agent {
     desk: Desk,
     /// What goes on here for jobs, also without a lease.
     processes: Arc<Processes>,
+    open_points: guest_files::Desk,
     life: Life,
     terms: Option<Registered>,
     is_drained: bool,
@@ -125,7 +127,7 @@ impl Agent {
         vaults: Arc<Vaults>,
         limits: Arc<Limits>,
         slots: Option<Arc<Slots>>,
-        desk: Desk,
+        (desk, open_points): (Desk, guest_files::Desk),
         processes: Arc<Processes>,
     ) -> Self {
         let (backoff, now) = (Backoff::new(PAUSES), Instant::now());
@@ -139,6 +141,7 @@ impl Agent {
             seeing: None,
             desk,
             processes,
+            open_points,
             life: Life::random(),
             terms: None,
             is_drained: false,
@@ -258,7 +261,9 @@ impl Agent {
             let coordinator = Arc::clone(&self.coordinator);
             let call = async move {
                 let asked = Instant::now();
-                let offer = coordinator.next_lease(life, free, wait).await;
+                // Somebody may install the image while the worker runs.
+                let files = guest_files::image().is_ok();
+                let offer = coordinator.next_lease(life, free, wait, files).await;
                 (life, Event::Offered { asked, apart, offer })
             };
             self.calls.push(call.boxed());
@@ -350,8 +355,10 @@ impl Agent {
                     machines.and_then(|machines| Some((machines.hypervisor.clone()?, machines.bitmaps)))
                 {
                     let coordinator = Arc::clone(&self.coordinator);
-                    let reporting =
-                        discover::report(hypervisor, coordinator, self.life, Arc::clone(&self.config.metrics));
+                    let metrics = Arc::clone(&self.config.metrics);
+                    let reporting = discover::report(hypervisor, coordinator, self.life, move |states| {
+                        metrics.machines.seen.set(states.into_iter());
+                    });
                     self.seeing = Some(AbortOnDropHandle::new(tokio::spawn(reporting)));
                 }
                 match &self.slots {
@@ -474,6 +481,7 @@ impl Agent {
             machines: self.config.machines.clone(),
             apart: self.config.apart.clone(),
             processes: Arc::clone(&self.processes),
+            open_points: self.open_points.clone(),
             life: self.life,
             begun: now,
             activity: Arc::clone(&running.activity),
@@ -501,7 +509,7 @@ impl Agent {
 
     /// Gives a lease back without having begun.
     fn decline(&mut self, id: LeaseId, failure: Failure, asked: Instant) {
-        let failure = failure.kept_open(&self.processes, id.job);
+        let failure = self.processes.keep_open(id.job, failure);
         let term = self.terms.as_ref().map_or(Duration::ZERO, |terms| terms.lease);
         let running = Running::new(LeaseClock::granted(asked, term), None);
         let (coordinator, give_up) = (Arc::clone(&self.coordinator), running.give_up.clone());

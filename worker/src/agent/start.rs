@@ -6,19 +6,22 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tresor_proto::v1::files_server::FilesServer;
 
 use super::config::{AgentConfig, PERMITS_MAX};
 use super::error::AgentError;
 use super::port::Coordinator;
 use super::runner::Agent;
 use super::vaults::Vaults;
-use crate::apart::processes::Processes;
 use crate::files;
+use crate::guest_files::{self, FilesService};
 use crate::helpers::Desk;
 use crate::home::Stores;
 use crate::home::lock::{Holder, Lock};
 use crate::limits::Limits;
-use crate::metrics::Sources;
+use crate::metrics::{Metrics, Sources};
+use crate::processes::Processes;
 use crate::slots::{Slots, Works};
 
 /// Works for a cluster until `shutdown`. Then it starts no new job. It ends the running ones after
@@ -53,11 +56,17 @@ pub async fn run(
     let processes = Arc::new(Processes::open(&config.folder).map_err(unusable)?);
     let metrics = Arc::clone(&config.metrics);
     let stores = (stores, config.reach());
-    let vaults = Vaults::new(&config.folder, stores, Arc::clone(&limits), Arc::clone(&metrics));
+    let vaults = Vaults::new(
+        &config.folder,
+        stores,
+        Arc::clone(&limits),
+        Arc::<Metrics>::clone(&metrics),
+    );
     let vaults = Arc::new(vaults.map_err(unusable)?);
     let coordinator: Arc<dyn Coordinator> = Arc::new(coordinator);
     let desk = Desk::new(if config.jobs { config.permits } else { 0 });
     let (mut beside, stop) = (JoinSet::new(), CancellationToken::new());
+    let open_points = guest_files::Desk::default();
     let slots = match &config.slots {
         None => None,
         Some(slots) => {
@@ -67,7 +76,10 @@ pub async fn run(
                 desk: desk.clone(),
                 effort: config.effort,
             };
-            let started = Slots::start(slots, &config.folder, works, &mut beside, &stop).await;
+            let services = Routes::new(FilesServer::new(FilesService {
+                desk: open_points.clone(),
+            }));
+            let started = Slots::start(slots, &config.folder, works, services, &mut beside, &stop).await;
             Some(Arc::new(started.map_err(AgentError::Slots)?))
         }
     };
@@ -80,7 +92,15 @@ pub async fn run(
         version: config.version.clone(),
     });
     beside.spawn(Arc::clone(&metrics).look_at_disks(config.folder.clone(), stop.clone()));
-    let agent = Agent::new(config, coordinator, vaults, limits, slots, desk, processes);
+    let agent = Agent::new(
+        config,
+        coordinator,
+        vaults,
+        limits,
+        slots,
+        (desk, open_points),
+        processes,
+    );
     Box::pin(agent.run(shutdown)).await;
     // The look at disks may stop now, because its answer would come too late.
     drop(attached);

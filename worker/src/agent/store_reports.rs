@@ -17,7 +17,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
 use super::calls::{Patience, repeat};
-use super::error::JobError;
+use super::job_error::JobError;
 use super::port::{CallError, Coordinator};
 use super::vaults::{Meter, Vaults};
 use super::work::vault_error;

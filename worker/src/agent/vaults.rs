@@ -37,10 +37,10 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::ids::{JobId, VaultId, hex};
 
-use super::error::JobError;
+use super::job_error::JobError;
 use super::places::{Places, Reach};
 use super::port::{LeaseVault, StoreRoom};
-use super::unfinished::Looks;
+use super::unfinished_disks::Looks;
 use crate::blocking::{alone, blocking, lock};
 use crate::control::ControlError;
 use crate::control::catalogue::is_damage;
@@ -50,7 +50,7 @@ use crate::files;
 use crate::home::Stores;
 use crate::index::{self, LocalIndex, OpenError, Relying};
 use crate::limits::Limits;
-use crate::metrics::{IndexNumbers, Metrics, Room};
+use crate::slots::IndexNumbers;
 use crate::unfinished::Unfinished;
 
 /// How long a job waits to learn whether an open folder is still at its URL.
@@ -62,6 +62,14 @@ const IDLE: Duration = Duration::from_secs(300);
 const LOCK_TRIES: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
+/// The metrics of the stores that a worker opens.
+pub(crate) trait StoreMetrics: Send + Sync {
+    /// Starts to report the requests to a store.
+    fn add_store(&self, url: &str, counters: &Arc<Counters>);
+    /// The free and the total bytes of a store, if it is a directory that was measured.
+    fn room(&self, url: &str) -> Option<(u64, u64)>;
+}
+
 /// What the jobs of a worker share of their vaults.
 pub(crate) struct Vaults {
     stores: Arc<dyn Stores>,
@@ -69,7 +77,7 @@ pub(crate) struct Vaults {
     folder: PathBuf,
     pub(crate) limits: Arc<Limits>,
     entries: Mutex<BTreeMap<VaultId, Arc<Entry>>>,
-    metrics: Arc<Metrics>,
+    metrics: Arc<dyn StoreMetrics>,
     looks: Looks,
 }
 
@@ -183,7 +191,7 @@ impl Vaults {
         folder: &Path,
         (stores, reach): (Arc<dyn Stores>, Reach),
         limits: Arc<Limits>,
-        metrics: Arc<Metrics>,
+        metrics: Arc<dyn StoreMetrics>,
     ) -> Result<Self, ControlError> {
         let folder = folder.join("index");
         files::make_folder(&folder)?;
@@ -215,7 +223,7 @@ impl Vaults {
         let mut rooms = Vec::new();
         for entry in lock(&self.entries).values() {
             for (url, store) in lock(&entry.stores).iter() {
-                if let Some(Room { free, size }) = self.metrics.room(&store.url) {
+                if let Some((free, size)) = self.metrics.room(&store.url) {
                     let url = url.clone();
                     rooms.push(StoreRoom { url, free, size });
                 }
@@ -503,7 +511,7 @@ impl Vaults {
             Ok(index)
         };
         let opening = tokio::spawn(opening.in_current_span());
-        finished(opening.await).unwrap_or(Err(JobError::Worker(crate::WorkerError::Interrupted)))
+        finished(opening.await).unwrap_or(Err(JobError::Worker(crate::error::WorkerError::Interrupted)))
     }
 
     /// The index of a vault, if it is open or can be believed. For readers, because a new index is not worth the work to them.

@@ -24,9 +24,8 @@ use super::port::{
     StoreRoom, VerifyWork, WatchUpdate, Work,
 };
 use crate::control::POINTS_MAX;
-use crate::guest_files;
 use crate::limits::{LimitsTold, ShareSaid, SharesGiven};
-use crate::slots::SlotMap;
+use crate::slots::map::SlotMap;
 use tresor_storage::throttle::Rates;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
@@ -128,7 +127,7 @@ pub(super) fn registered(message: v1::RegisterResponse) -> Result<Registered, Ca
     )))
 }
 
-pub(super) fn next_lease(life: Life, free: u32, wait: Duration) -> v1::NextLeaseRequest {
+pub(super) fn next_lease(life: Life, free: u32, wait: Duration, files: bool) -> v1::NextLeaseRequest {
     v1::NextLeaseRequest {
         life: life.0.to_vec().into(),
         free,
@@ -137,8 +136,7 @@ pub(super) fn next_lease(life: Life, free: u32, wait: Duration) -> v1::NextLease
         lists: true,
         copies: true,
         plans: true,
-        // Somebody may install it while the worker runs.
-        files: guest_files::image().is_ok(),
+        files,
     }
 }
 

@@ -1,22 +1,16 @@
 //! Processes that outlive whoever started them.
 
 pub(crate) mod lines;
-pub(crate) mod processes;
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use rustix::fs::FileType;
 use tokio::net::UnixStream;
 use tokio::process::Command;
-use tresor_vocabulary::ids::JobId;
-
-use self::processes::Processes;
-use crate::control::ControlError;
 
 /// Where such processes come from: a service of this host starts one for each connection. Where that does not run, this process starts them itself. They outlive it
 /// then, too, unless it is a service of systemd, which kills all processes of a service that has ended.
@@ -57,16 +51,6 @@ impl Apart {
             .spawn()?;
         UnixStream::from_std(near)
     }
-}
-
-/// The jobs whose processes have outlived the worker with this folder, or whose points something still needs. No worker may have the folder now.
-///
-/// # Errors
-/// When the folder cannot be read.
-pub async fn left(folder: &Path) -> Result<BTreeSet<JobId>, ControlError> {
-    let processes = Processes::open(folder)?;
-    processes.forget_dead().await;
-    Ok(processes.all().into_iter().map(|(job, _)| job).collect())
 }
 
 /// Where the processes log: where this one does, but not into a pipe. Whoever reads a pipe waits for its end, and such a process may stay for long.

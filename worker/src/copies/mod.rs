@@ -144,6 +144,12 @@ pub enum CopyError {
     Whole(PointId),
 }
 
+impl From<CopyError> for WorkerError {
+    fn from(error: CopyError) -> Self {
+        Self::of_component(error.kind(), error)
+    }
+}
+
 impl CopyError {
     /// What helps.
     pub fn kind(&self) -> Kind {

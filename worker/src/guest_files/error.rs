@@ -6,6 +6,7 @@ use tresor_vocabulary::failure::Kind;
 
 use super::path::{GuestPath, PathError};
 use super::wire::Nonsense;
+use crate::error::WorkerError;
 use crate::qemu::QemuError;
 
 /// Why files of a point cannot be had.
@@ -100,6 +101,12 @@ fn said(words: &str) -> String {
     match words.is_empty() {
         true => String::new(),
         false => format!(": {words}"),
+    }
+}
+
+impl From<FilesError> for WorkerError {
+    fn from(error: FilesError) -> Self {
+        Self::of_component(error.kind(), error)
     }
 }
 

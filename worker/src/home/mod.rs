@@ -36,6 +36,7 @@ use std::time::Duration;
 use tresor_storage::vault::naming::check_vault_name;
 use tresor_vocabulary::ids::VaultId;
 
+pub use crate::clock::now;
 use crate::control::ControlError;
 use crate::files;
 use lock::{Holder, Lock};
@@ -247,9 +248,3 @@ pub fn host_name() -> String {
 
 /// The program and its version, as it signs what it makes.
 pub const PROGRAM: &str = concat!("tresor ", env!("CARGO_PKG_VERSION"));
-
-/// The wall clock, RFC 3339 in UTC to the second: for people, and for the order of points.
-pub fn now() -> String {
-    let now = jiff::Timestamp::now();
-    jiff::Timestamp::from_second(now.as_second()).unwrap_or(now).to_string()
-}

@@ -17,7 +17,6 @@ use super::xml::Element;
 use super::{Bitmaps, bitmaps, janitor, name};
 use crate::agent::port::machine::SeenMachine;
 use crate::agent::port::{CallError, Coordinator, Life};
-use crate::metrics::Metrics;
 
 /// How often machines are looked at.
 const EVERY: Duration = Duration::from_secs(30);
@@ -32,7 +31,7 @@ pub(crate) async fn report(
     (hypervisor, bitmaps): (Arc<dyn Hypervisor>, Bitmaps),
     coordinator: Arc<dyn Coordinator>,
     life: Life,
-    metrics: Arc<Metrics>,
+    count: impl Fn(Vec<&'static str>),
 ) {
     let hypervisor = hypervisor.as_ref();
     let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
@@ -40,7 +39,7 @@ pub(crate) async fn report(
         let begun = Instant::now();
         match look(hypervisor, bitmaps, &mut known, &mut in_images).await {
             Ok(()) => {
-                metrics.machines.seen.set(known.values().map(|seen| word(&seen.state)));
+                count(known.values().map(|seen| word(&seen.state)).collect());
                 let machines: Vec<SeenMachine> = known.values().cloned().collect();
                 match coordinator.report_machines(life, &machines).await {
                     Ok(useless) => {

@@ -9,6 +9,8 @@ use tresor_vocabulary::ids::PointId;
 use super::domain::DomainError;
 use super::hypervisor::HypervisorError;
 use super::room::{End, TooLittleRoom};
+use crate::agent::job_error::JobError;
+use crate::error::WorkerError;
 use crate::sink::SinkError;
 use crate::source::SourceError;
 
@@ -146,6 +148,14 @@ pub enum LiveError {
         why: String,
     },
 }
+
+impl From<LiveError> for WorkerError {
+    fn from(error: LiveError) -> Self {
+        Self::of_component(error.kind(), error)
+    }
+}
+
+crate::error::from_through!(JobError, WorkerError: LiveError);
 
 impl LiveError {
     /// What helps.

@@ -6,36 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::MachineId;
 
 use super::domain::DomainError;
 use super::xml::Element;
+pub use crate::agent::port::guest::{Pause, State};
 use crate::qemu::QemuError;
-
-/// Why a machine stands still.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Pause {
-    /// A write failed, and it cannot go on before that is mended.
-    IoError,
-    /// Another reason, in the hypervisor's words.
-    Other(String),
-}
-
-/// What a machine does.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
-    /// It runs.
-    Running,
-    /// It stands still.
-    Paused(Pause),
-    /// It is off, or there is no such machine any more.
-    Off,
-    /// Something else, in the hypervisor's words.
-    Other(String),
-}
 
 /// The one job that a machine can have.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -29,7 +29,7 @@ use page::{Page, float};
 use stores::Stores;
 
 use crate::agent::Activity;
-use crate::agent::vaults::Vaults;
+use crate::agent::vaults::{StoreMetrics, Vaults};
 use crate::blocking::lock;
 use crate::slots::Slots;
 
@@ -87,19 +87,20 @@ impl Drop for Attached {
     }
 }
 
-impl Metrics {
-    pub(crate) fn begin(self: &Arc<Self>, work: &'static str, activity: &Arc<Activity>) -> Counted {
-        Counted::begin(Arc::clone(self), work, Arc::clone(activity))
-    }
-
-    pub(crate) fn add_store(&self, url: &str, counters: &Arc<Counters>) {
+impl StoreMetrics for Metrics {
+    fn add_store(&self, url: &str, counters: &Arc<Counters>) {
         self.stores.add(url, counters);
         self.new_store.notify_one();
     }
 
-    /// How full a store is, if it is a folder that was looked at.
-    pub(crate) fn room(&self, store: &str) -> Option<Room> {
-        self.disks.room(store)
+    fn room(&self, url: &str) -> Option<(u64, u64)> {
+        self.disks.room(url).map(|room| (room.free, room.size))
+    }
+}
+
+impl Metrics {
+    pub(crate) fn begin(self: &Arc<Self>, work: &'static str, activity: &Arc<Activity>) -> Counted {
+        Counted::begin(Arc::clone(self), work, Arc::clone(activity))
     }
 
     /// Looks at these until the answer is dropped, also by a task that is aborted: what is looked at is kept open.
@@ -306,41 +307,6 @@ fn show_index(page: &Page, sources: &Sources) {
         "Size of the files of the open index databases.",
         float(index.disk),
     );
-}
-
-/// What databases of chunk ids take, together.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct IndexNumbers {
-    pub(crate) open: u64,
-    pub(crate) entries: u64,
-    pub(crate) cache: u64,
-    pub(crate) memtables: u64,
-    pub(crate) tables: u64,
-    pub(crate) disk: u64,
-}
-
-impl IndexNumbers {
-    /// Counts one more. Asks the database for what it knows by itself: no entry is read.
-    pub(crate) fn count(&mut self, index: &tresor_storage::index::RocksIndex) {
-        let memory = index.memory();
-        self.add(&Self {
-            open: 1,
-            entries: index.entries_estimate(),
-            cache: memory.cache,
-            memtables: memory.memtables,
-            tables: memory.tables,
-            disk: index.disk_bytes(),
-        });
-    }
-
-    fn add(&mut self, more: &Self) {
-        self.open += more.open;
-        self.entries += more.entries;
-        self.cache += more.cache;
-        self.memtables += more.memtables;
-        self.tables += more.tables;
-        self.disk += more.disk;
-    }
 }
 
 #[cfg(test)]

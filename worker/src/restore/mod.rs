@@ -11,7 +11,6 @@ mod disks;
 mod edges;
 mod guarded;
 mod in_place;
-mod losses;
 mod lost;
 mod outlook;
 mod pipeline;
@@ -30,9 +29,9 @@ use crate::progress::Progress;
 use crate::sink::DiskSink;
 
 pub use disks::{DisksRequest, run_disks};
-pub use losses::losses;
 pub use outlook::outlook;
 pub use pipeline::{preview, run};
+pub(crate) use place::spec_of;
 pub use place::{
     Existing, Placed, choose_disks, make_folder, merge_gap, place_disks, refuse_wrong_names, refuse_wrong_targets,
 };

@@ -165,7 +165,7 @@ pub fn make_folder(placed: &[Placed<'_>], to: &Path) -> Result<(), SinkError> {
     })
 }
 
-pub(super) fn spec_of(placed: &Placed<'_>, overwrite: bool) -> SinkSpec {
+pub(crate) fn spec_of(placed: &Placed<'_>, overwrite: bool) -> SinkSpec {
     SinkSpec {
         path: placed.target.path.clone(),
         format: Some(placed.target.format),

@@ -12,11 +12,11 @@ use tresor_vocabulary::ids::{JobId, PointId};
 use super::disk::ServedDisk;
 use super::process::{Process, bind, take};
 use super::{At, Served};
-use crate::apart::processes::Processes;
 use crate::control::ControlError;
 use crate::error::WorkerError;
 use crate::files;
 use crate::nbd::server::{Listener, Server};
+use crate::processes::Processes;
 use crate::qemu::PrivateFolder;
 
 /// The name of a socket in a folder of its own.

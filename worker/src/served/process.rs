@@ -31,8 +31,8 @@ use super::asking::{Asking, Said};
 use super::disk::ServedDisk;
 use super::orders::{Access, Answer, Listen, Orders};
 use super::{At, Served};
+use crate::agent::listener::bind as bind_port;
 use crate::apart::lines;
-use crate::apart::processes::{Word, need_in};
 use crate::blocking::blocking;
 use crate::control::manifests::read_logged;
 use crate::files;
@@ -40,7 +40,7 @@ use crate::home::Stores;
 use crate::live::guard::lock::Lock;
 use crate::nbd::server::{Listener, Server};
 use crate::objects::Objects;
-use crate::slots;
+use crate::processes::{Word, need_in};
 use crate::slots::revoked::Revoked;
 
 /// How long a worker may take to say what is wanted.
@@ -268,8 +268,8 @@ async fn begin(orders: &Orders, stores: &dyn Stores, asking: &Arc<Asking>) -> Re
         Listen::Tls { host, identity } => {
             let trusted = Trusted::load(identity, &orders.words).await?;
             let upgrade = Upgrade::new(&trusted.identity, Arc::new(trusted.revoked.clone()))?;
-            let listener = match slots::bind(PORT).await {
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse => slots::bind(0).await?,
+            let listener = match bind_port(PORT).await {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => bind_port(0).await?,
                 bound => bound?,
             };
             let port = listener.local_addr()?.port();

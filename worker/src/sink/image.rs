@@ -355,7 +355,6 @@ impl DiskSink for ImageSink {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::live::name::context;
 
     /// ◆ The next backup of the machine reads what the bitmap of its last backup marks, and takes the rest from there.
     #[tokio::test]
@@ -375,10 +374,13 @@ mod tests {
         sink.finish().await.unwrap();
 
         let image = Node::file(&path, DiskFormat::Qcow2);
-        let export = QemuExport::open_marked(&image, ("since", context("since")))
+        let export = QemuExport::open_marked(&image, ("since", String::from("qemu:dirty-bitmap:since")))
             .await
             .unwrap();
-        let marked = export.client.marked(&context("since"), Extent::new(0, size)).await;
+        let marked = export
+            .client
+            .marked(&String::from("qemu:dirty-bitmap:since"), Extent::new(0, size))
+            .await;
         assert_eq!(marked.unwrap(), [written]);
         export.close().await.unwrap();
     }

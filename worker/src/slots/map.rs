@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tresor_proto::v1;
 use tresor_storage::ids::ChunkId;
-use tresor_storage::index::slot::{SLOTS, slot_of};
+use tresor_storage::index::slot::{SLOTS, SlotSet, slot_of};
 use tresor_vocabulary::ids::{SessionId, WorkerId};
 
 use crate::agent::port::Life;
@@ -150,10 +150,21 @@ impl SlotMap {
     }
 }
 
+/// What a commit says of the index.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct IndexUse {
+    /// Slots whose answers it stands on.
+    pub slots: SlotSet,
+    /// The map under which they all stand.
+    pub version: u64,
+    /// Slots that did not take an insert: they lack entries of this session.
+    pub missing: SlotSet,
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-pub(crate) mod tests {
-    use super::*;
+pub(crate) mod testing {
+    use tresor_proto::v1;
 
     pub(crate) fn owner(worker: u64, serves: &str) -> v1::SlotOwner {
         v1::SlotOwner {
@@ -185,6 +196,13 @@ pub(crate) mod tests {
             ..Default::default()
         }
     }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::testing::*;
+    use super::*;
 
     #[test]
     fn every_slot_has_the_owner_of_its_run() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tresor_proto::tls::SharedIdentity;
 use tresor_proto::v1;
 use tresor_storage::ids::ChunkId;
@@ -76,9 +77,17 @@ impl Answering {
             port: Some(0),
             host: String::from("127.0.0.1"),
         };
-        let serves = serve::start(&listen, identity, owner, None, Revoked::default(), &mut tasks, &stop)
-            .await
-            .map_err(|error| error.to_string())?;
+        let serves = serve::start(
+            &listen,
+            identity,
+            owner,
+            Routes::default(),
+            Revoked::default(),
+            &mut tasks,
+            &stop,
+        )
+        .await
+        .map_err(|error| error.to_string())?;
         Ok(Self {
             owner: SlotOwner {
                 serves,

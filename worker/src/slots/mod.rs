@@ -14,7 +14,7 @@ mod checkpoints;
 mod keeper;
 mod kept;
 mod lists;
-mod map;
+pub(crate) mod map;
 #[doc(hidden)]
 pub mod measured;
 mod numbers;
@@ -44,21 +44,24 @@ use tokio::sync::watch::Sender;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::service::Routes;
 use tresor_proto::tls::SharedIdentity;
+use tresor_proto::v1::objects_server::ObjectsServer;
+use tresor_proto::v1::parts_server::PartsServer;
 use tresor_storage::ids::ClusterId;
 use tresor_vocabulary::ids::{VaultId, WorkerId};
 
-pub(crate) use map::SlotMap;
-pub(crate) use numbers::Numbers;
-pub(crate) use router::{IndexUse, Routed, StandsOn};
+pub(crate) use map::IndexUse;
+pub(crate) use numbers::{IndexNumbers, Numbers};
+pub(crate) use router::{Routed, StandsOn};
+pub(crate) use serve::ServeError;
 pub use serve::{Listen, PORT, own_host};
-pub(crate) use serve::{ServeError, bind};
 
+use crate::agent::job_error::NoMap;
 use crate::agent::port::{Coordinator, Life};
 use crate::agent::vaults::Vaults;
 use crate::backup::Effort;
 use crate::blocking::lock;
-use crate::guest_files::Desk as FilesDesk;
 use crate::helpers::{Desk, RangeService};
 use crate::relay::RelayService;
 use keeper::{Keeper, KeeperContext};
@@ -99,25 +102,20 @@ pub(crate) struct Slots {
     pub(crate) dial: TlsDial,
     revoked: Revoked,
     serves: Option<String>,
-    /// Points that jobs have opened for callers.
-    files: FilesDesk,
     owner: Owner,
     works: Works,
     /// What runs for the present life.
     watching: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-/// Nobody has said who answers for the index.
-#[derive(Debug, thiserror::Error)]
-#[error("no coordinator has sent the list of index slots yet")]
-pub(crate) struct NoMap;
-
 impl Slots {
     /// Starts to answer for slots, if this worker does that, and to receive the map and the limits. The tasks are in `tasks`, and end with `stop`.
+    /// Its listener also offers `services`.
     pub(crate) async fn start(
         config: &SlotsConfig,
         folder: &Path,
         works: Works,
+        services: Routes,
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) -> Result<Self, ServeError> {
@@ -133,7 +131,6 @@ impl Slots {
         let peers = Arc::new(Peers::new(me, owner.clone(), Box::new(dial.clone())));
         let (sender, receiver) = tokio::sync::watch::channel(View::default());
         let kept = Arc::new(Kept::open(&folder));
-        let files = FilesDesk::default();
         let mut serves = None;
         if let Some(listen) = &config.listen {
             crate::files::make_folder(&folder).map_err(ServeError::Folder)?;
@@ -148,7 +145,9 @@ impl Slots {
                 listen,
                 &config.identity,
                 owner.clone(),
-                Some((ranges, files.clone(), relay)),
+                services
+                    .add_service(PartsServer::new(ranges))
+                    .add_service(ObjectsServer::new(relay)),
                 revoked.clone(),
                 tasks,
                 stop,
@@ -173,16 +172,10 @@ impl Slots {
             dial,
             revoked,
             serves,
-            files,
             owner,
             works,
             watching: Mutex::default(),
         })
-    }
-
-    /// Where jobs offer files of points.
-    pub(crate) fn files(&self) -> &FilesDesk {
-        &self.files
     }
 
     /// Where it answers.

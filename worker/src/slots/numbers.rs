@@ -6,7 +6,6 @@ use tresor_storage::index::Answer;
 
 use super::peer::PeerError;
 use super::wire::Changed;
-use crate::metrics::IndexNumbers;
 
 /// Counted by the call, with all ids that it is about.
 #[derive(Debug, Default)]
@@ -26,6 +25,41 @@ pub(crate) struct Numbers {
     pub(crate) inserts: [(&'static str, u64); 3],
     pub(crate) refused: u64,
     pub(crate) index: IndexNumbers,
+}
+
+/// What databases of chunk ids take, together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct IndexNumbers {
+    pub(crate) open: u64,
+    pub(crate) entries: u64,
+    pub(crate) cache: u64,
+    pub(crate) memtables: u64,
+    pub(crate) tables: u64,
+    pub(crate) disk: u64,
+}
+
+impl IndexNumbers {
+    /// Counts one more. Asks the database for what it knows by itself: no entry is read.
+    pub(crate) fn count(&mut self, index: &tresor_storage::index::RocksIndex) {
+        let memory = index.memory();
+        self.add(&Self {
+            open: 1,
+            entries: index.entries_estimate(),
+            cache: memory.cache,
+            memtables: memory.memtables,
+            tables: memory.tables,
+            disk: index.disk_bytes(),
+        });
+    }
+
+    pub(crate) fn add(&mut self, more: &Self) {
+        self.open += more.open;
+        self.entries += more.entries;
+        self.cache += more.cache;
+        self.memtables += more.memtables;
+        self.tables += more.tables;
+        self.disk += more.disk;
+    }
 }
 
 impl Counts {

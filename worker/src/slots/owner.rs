@@ -23,13 +23,13 @@ use tresor_storage::index::{Answer, ChunkIndex as _, IndexError, IndexSession};
 use tresor_storage::tasks::finished;
 use tresor_vocabulary::ids::VaultId;
 
+use super::IndexNumbers;
 use super::map::{Grant, SlotMap};
 use super::numbers::{Counts, Numbers};
 use super::peer::{Answers, Changes, Damaged, Entries, PeerError, SlotPeer};
 use super::reservations::Reservations;
 use super::wire::{Asked, Changed};
 use crate::index::{LocalIndex, Taken};
-use crate::metrics::IndexNumbers;
 
 /// Calls under way at once, with those whose callers have gone: 64 inserts of a pack are some megabytes.
 const CALLS_MAX: usize = 64;
@@ -98,8 +98,17 @@ fn placed(count: usize, places: Vec<usize>, found: Vec<Answer>) -> Vec<Option<An
 }
 
 /// What is held: the newest map, without the slots of others.
-impl SlotMap {
+/// Questions of an owner about the slots that it holds.
+trait HeldSlots {
     /// The groups of slots of which this database has none that is not held.
+    fn groups_within(&self, index: &LocalIndex) -> u64;
+    /// Whether the slot of an id is held under the grant that was named.
+    fn holds(&self, asked: &Asked) -> bool;
+    /// The ids whose slots are held, with their positions in the question.
+    fn held_of(&self, asked: &[Asked]) -> (Vec<usize>, Vec<ChunkId>);
+}
+
+impl HeldSlots for SlotMap {
     fn groups_within(&self, index: &LocalIndex) -> u64 {
         let rows = index.rocks().slots();
         let others = rows
@@ -109,12 +118,10 @@ impl SlotMap {
         !others.groups()
     }
 
-    /// Whether the slot of an id is held under the grant that was named.
     fn holds(&self, asked: &Asked) -> bool {
         self.grant_of(&asked.id).is_some_and(|grant| grant.epoch == asked.epoch)
     }
 
-    /// Those whose slots are held, by their places in the question.
     fn held_of(&self, asked: &[Asked]) -> (Vec<usize>, Vec<ChunkId>) {
         let held = asked.iter().enumerate().filter(|(_, asked)| self.holds(asked));
         held.map(|(at, asked)| (at, asked.id)).unzip()

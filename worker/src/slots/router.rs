@@ -23,6 +23,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{VaultId, WorkerId, random_bytes};
 
 use super::batch::Batcher;
+use super::map::IndexUse;
 use super::map::{SlotMap, SlotOwner};
 use super::peer::{PeerError, SlotPeer};
 use super::peers::Peers;
@@ -93,17 +94,6 @@ pub(crate) struct Routed {
     inserts: Arc<tokio::sync::Mutex<JoinSet<()>>>,
     /// How long to wait for owners that cannot say where something is.
     patience: Duration,
-}
-
-/// What a commit says of the index.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct IndexUse {
-    /// Slots whose answers it stands on.
-    pub slots: SlotSet,
-    /// The map under which they all stand.
-    pub version: u64,
-    /// Slots that did not take an insert: they lack entries of this session.
-    pub missing: SlotSet,
 }
 
 impl Routed {

@@ -4,24 +4,19 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tresor_proto::tls::{Acceptor, SharedIdentity, VerifyError, http2};
 use tresor_proto::trace;
-use tresor_proto::v1::files_server::FilesServer;
-use tresor_proto::v1::objects_server::ObjectsServer;
-use tresor_proto::v1::parts_server::PartsServer;
 use tresor_proto::v1::slots_server::SlotsServer;
 
 use super::owner::Owner;
 use super::revoked::Revoked;
 use super::service::SlotService;
 use super::wire::MESSAGE_MAX;
+use crate::agent::listener::bind;
 use crate::control::ControlError;
-use crate::guest_files::{Desk, FilesService};
-use crate::helpers::RangeService;
-use crate::relay::RelayService;
 
 /// Where workers listen for each other, unless they are told otherwise.
 pub const PORT: u16 = 7422;
@@ -83,22 +78,12 @@ fn local_address(towards: &str) -> Option<SocketAddr> {
     socket.local_addr().ok()
 }
 
-/// Listens at a port of this host, for everybody.
-pub(crate) async fn bind(port: u16) -> io::Result<TcpListener> {
-    // This accepts IPv4 and IPv6, if the host has both.
-    match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
-        Ok(listener) => Ok(listener),
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(error),
-        Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await,
-    }
-}
-
 /// Listens; returns what others are told.
 pub(super) async fn start(
     listen: &Listen,
     identity: &SharedIdentity,
     owner: Owner,
-    works: Option<(RangeService, Desk, RelayService)>,
+    services: Routes,
     callers: Revoked,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
@@ -121,15 +106,9 @@ pub(super) async fn start(
     let service = SlotsServer::new(SlotService { owner, callers })
         .max_decoding_message_size(MESSAGE_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let mut server = http2::server()
+    let server = http2::server()
         .trace_fn(|request| trace::call(request.headers(), request.uri().path()))
-        .add_service(service);
-    if let Some((ranges, desk, relay)) = works {
-        server = server
-            .add_service(PartsServer::new(ranges))
-            .add_service(FilesServer::new(FilesService { desk }))
-            .add_service(ObjectsServer::new(relay));
-    }
+        .add_routes(services.add_service(service));
     let stopped = stop.clone().cancelled_owned();
     tasks.spawn(async move {
         if let Err(error) = server

@@ -76,7 +76,7 @@ mod tests {
     use tokio::sync::watch;
 
     use super::super::map::SlotMap;
-    use super::super::map::tests::{message, owner, run};
+    use super::super::map::testing::{message, owner, run};
     use super::*;
 
     fn update(version: u64) -> WatchUpdate {

@@ -16,7 +16,6 @@ use super::raw::check_size;
 use super::steady::{Watched, all_steady};
 use super::{DiskFormat, DiskSource, Extent, SourceDescription, SourceError, SourceSpec, Steadiness, check_range};
 use crate::blocking::blocking;
-use crate::live::now::is_served;
 use crate::nbd::NbdError;
 use crate::qemu::{Access, Node, QemuExport};
 
@@ -284,4 +283,9 @@ fn reads_past_cache(files: &[Watched]) -> bool {
         rustix::fs::open(&file.path, flags, Mode::empty()).is_ok()
     });
     direct && !files.iter().all(is_cached)
+}
+
+/// Whether an image stands on a served point, by what it says of what is below it.
+pub(crate) fn is_served(below: &str) -> bool {
+    below.starts_with("json:") && below.contains("/.tresor-")
 }

@@ -121,6 +121,12 @@ pub enum SweepError {
     Undeletable,
 }
 
+impl From<SweepError> for WorkerError {
+    fn from(error: SweepError) -> Self {
+        Self::of_component(error.kind(), error)
+    }
+}
+
 impl SweepError {
     /// What helps.
     pub fn kind(&self) -> Kind {

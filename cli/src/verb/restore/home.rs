@@ -86,7 +86,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
             .await
             .map_err(WorkerError::from)?;
     }
-    for warning in restore::losses(&vault.reader, manifest, (&work, existing), false).await {
+    for warning in tresor_worker::live::losses(&vault.reader, manifest, (&work, existing), false).await {
         app.screen.say(&format!("warning: {}", human::plain(&warning)));
     }
     note(app, args, to, manifest).await;
@@ -279,7 +279,7 @@ async fn preview(
     let mut planned = Box::pin(planned).await;
     if let Ok(plan) = &mut planned {
         plan.warnings
-            .extend(restore::losses(&vault.reader, manifest, (work, existing), false).await);
+            .extend(tresor_worker::live::losses(&vault.reader, manifest, (work, existing), false).await);
     }
     let planned = planned.doing(|| format!("could not plan the restore of {}", manifest.item_name));
     let of = plan::Of {

@@ -9,9 +9,7 @@ use tresor_vocabulary::ids::{ItemId, MachineId};
 
 use super::PointMade;
 use crate::agent::failure::Failure;
-use crate::live::guard::steps::Hold;
-use crate::live::hypervisor::State;
-use crate::live::plan::Why;
+use crate::agent::port::guest::{Hold, State, Why};
 
 /// By what a machine is found.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use tresor_proto::v1;
-use tresor_vocabulary::ids::{ItemId, PointId};
+use tresor_vocabulary::ids::{ItemId, JobId, PointId};
 
 use super::array;
 use crate::agent::port::apart::{FilesWork, PointRead, ServeWork, TicketSecret};
-use crate::apart::processes::Process;
 
 fn point_read(point: &Bytes, item: &Bytes, manifest: &Bytes) -> Result<PointRead, String> {
     Ok(PointRead {
@@ -35,7 +34,7 @@ pub(super) fn files_work(work: &v1::FilesWork) -> Result<FilesWork, String> {
     })
 }
 
-pub(in crate::agent) fn process((job, point): Process) -> v1::Apart {
+pub(in crate::agent) fn process((job, point): (JobId, PointId)) -> v1::Apart {
     v1::Apart {
         job: job.0,
         point: point.0.to_vec().into(),

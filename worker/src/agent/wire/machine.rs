@@ -8,13 +8,11 @@ use tresor_vocabulary::ids::{ItemId, MachineId};
 
 use super::{array, none_if_empty, point_made, some_id, unreadable};
 use crate::agent::failure::Failure;
+use crate::agent::port::guest::{Hold, State, Why};
 use crate::agent::port::machine::{
     Hook, MachineAt, MachineMade, MachineTarget, MachineWork, MachinesMade, Next, Reached, SeenMachine,
 };
 use crate::agent::port::{CallError, LeaseId, Life};
-use crate::live::guard::steps::Hold;
-use crate::live::hypervisor::State;
-use crate::live::plan::Why;
 
 pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String> {
     Ok(MachineWork {

@@ -12,10 +12,10 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{PointId, WorkerId};
 
-use super::{Done, source_spec};
-use crate::WorkerError;
-use crate::agent::error::JobError;
+use super::Done;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
+use crate::agent::paths::source_spec;
 use crate::agent::port::BackupWork;
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
@@ -24,6 +24,7 @@ use crate::backup::{
 };
 use crate::control::manifests::read_logged;
 use crate::control::stores::can_inherit;
+use crate::error::WorkerError;
 use crate::helpers::{Ask, RemoteHelper};
 use crate::limits::paced_source;
 use crate::slots::Routed;

@@ -18,8 +18,8 @@ use tresor_vocabulary::counts::Counts;
 
 use super::{Done, dates};
 use crate::agent::asking::Asking;
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
 use crate::agent::progress::Stage;
 use crate::control::ControlError;

@@ -18,8 +18,8 @@ use tresor_vocabulary::level::Level;
 
 use super::store::refuse_empty_folder;
 use super::{Done, verify as verifying};
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::store::{StoreStanding, VaultStore};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;

@@ -29,8 +29,8 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
 use super::Done;
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::{Claimed, FirstSlot, Outcome};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;
@@ -94,7 +94,7 @@ pub(super) async fn run(job: &Job, make: Option<&FirstSlot>) -> Result<Done, Job
 
 pub(in crate::agent) fn vault_error(error: &JobError) -> Option<&VaultError> {
     match error {
-        JobError::Worker(crate::WorkerError::Storage(error)) => match cause(error) {
+        JobError::Worker(crate::error::WorkerError::Storage(error)) => match cause(error) {
             Error::Vault(error) => Some(error),
             _ => None,
         },

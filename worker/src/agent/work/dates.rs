@@ -5,7 +5,7 @@ use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
 
 use crate::agent::asking::Asking;
-use crate::agent::error::JobError;
+use crate::agent::job_error::JobError;
 use crate::agent::port::{AdoptedPoint, LoggedPoint};
 use crate::control::manifests::{has_times, read_logged};
 

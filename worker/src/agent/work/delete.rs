@@ -23,8 +23,8 @@ use tresor_vocabulary::ids::{VaultId, hex};
 
 use super::Done;
 use super::claim::vault_error;
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
 use crate::agent::progress::Stage;
 

@@ -12,8 +12,8 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 
 use super::Done;
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::apart::FilesWork;
 use crate::agent::port::{Coordinator, LeaseId, Outcome};
 use crate::agent::progress::Stage;
@@ -41,7 +41,7 @@ impl Notes for Trail {
 
 pub(super) async fn run(job: &Job, work: &FilesWork) -> Result<Done, JobError> {
     // Only workers that others reach get such jobs.
-    let slots = job.slots.as_ref().ok_or(JobError::Unable(job.lease.work.name()))?;
+    job.slots.as_ref().ok_or(JobError::Unable(job.lease.work.name()))?;
     let image = guest_files::image().map_err(WorkerError::from)?;
     let vault = job.open_vault().await?;
     let manifest = read_logged(&vault.vault, work.of.item, work.of.point, &work.of.manifest);
@@ -57,7 +57,7 @@ pub(super) async fn run(job: &Job, work: &FilesWork) -> Result<Done, JobError> {
         manifest,
         image,
     );
-    let seat = slots.files().sit(Arc::new(reading));
+    let seat = job.open_points.sit(Arc::new(reading));
     job.enter(Stage::Serving);
     let idle = async {
         while !seat.is_over() {

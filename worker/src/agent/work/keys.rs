@@ -14,8 +14,8 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
 use super::Done;
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
 
 /// There is one attempt, and it stops with its lease. So when the command hears of a failure, nobody writes the revision later.

@@ -10,8 +10,8 @@ use tresor_storage::verify::{self, Finding, Options, Scope, Target, plan_marks};
 use tresor_vocabulary::level::Level;
 
 use super::{Done, verify as verifying};
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::progress::Stage;
 
 pub(super) async fn verify(job: &Job, number: u16, level: Level) -> Result<Done, JobError> {

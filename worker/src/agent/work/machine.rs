@@ -25,11 +25,11 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::{MachineId, PointId, random_bytes};
 
 use super::{Done, backup as of_files};
-use crate::WorkerError;
 use crate::agent::calls::{Patience, repeat};
-use crate::agent::error::JobError;
 use crate::agent::failure::Failure;
+use crate::agent::hints::failure_of;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::BackupWork;
 use crate::agent::port::machine::{MachineAt, MachineWork, Next, Reached};
 use crate::agent::progress::Stage;
@@ -37,6 +37,7 @@ use crate::agent::together::{Checked, MachineControl, Together, how_read};
 use crate::agent::vaults::JobVault;
 use crate::backup::{self, BackupDisk, BackupRequest, Changes, Engine, Shares, Steering, WhenRead, attachments};
 use crate::blocking::lock;
+use crate::error::WorkerError;
 use crate::extent;
 use crate::limits::paced_source;
 use crate::live::attached::{DEFINITION, PAST, RUNNING, STAMPS};
@@ -205,7 +206,7 @@ impl Machine {
 
     fn failure(&self, job: &Job, error: &JobError) -> Failure {
         let vault = &job.lease.vault;
-        Failure::of(error, (&vault.name, &vault.url), Some(&self.work.item_name))
+        failure_of(error, (&vault.name, &vault.url), Some(&self.work.item_name))
     }
 
     /// The parent's disk of that name.

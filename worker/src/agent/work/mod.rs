@@ -18,19 +18,16 @@ mod sweep;
 mod verify;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
 
 use tresor_proto::v1;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 
-use super::error::JobError;
 use super::job::Job;
+use super::job_error::JobError;
 use super::port::store::StoreTask;
-use super::port::sweep::SweepStep;
 use super::port::{Outcome, Work};
-use crate::source::{DiskFormat, SourceSpec};
 
 pub(super) use claim::{vault_error, withdraw_claim};
 pub(super) use restore::{place_of, refuse_saved};
@@ -77,53 +74,4 @@ pub(super) async fn run(job: &Job) -> Result<Done, JobError> {
         Work::Files(work) => Box::pin(files::run(job, work)).await,
         Work::Start(work) => Box::pin(start::run(job, work)).await,
     }
-}
-
-impl Work {
-    /// Whether it must end when its lease is over by the worker's own clock: see [`super::lease`].
-    pub(super) fn stops_without_lease(&self) -> bool {
-        match self {
-            Self::Restore(_) | Self::Claim { .. } | Self::Keys { .. } | Self::Delete { .. } => true,
-            // Another attempt may put a list meanwhile. Only what deletes must not go on.
-            Self::Sweep(work) => work.step == SweepStep::Delete,
-            // ◆ Two copy jobs may bring the same, but only one may delete.
-            Self::Store(work) => !matches!(work.task, StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check),
-            Self::Backup(_) | Self::Verify(_) | Self::Catalogue { .. } => false,
-            // They only read, or belong to one process on this host, which the next attempt finds.
-            Self::Serve(_) | Self::Files(_) | Self::Start(_) => false,
-        }
-    }
-}
-
-pub(crate) fn source_spec(
-    path: &str,
-    format: &str,
-    allow_live: bool,
-    allow_backing: bool,
-) -> Result<SourceSpec, JobError> {
-    Ok(SourceSpec {
-        path: host_path(path)?,
-        format: disk_format(format)?,
-        allow_live,
-        allow_backing,
-    })
-}
-
-/// A path of this host. A relative one would mean another place with every way in which the worker is started.
-fn host_path(text: &str) -> Result<PathBuf, JobError> {
-    let path = Path::new(text);
-    if path.is_absolute() {
-        return Ok(path.to_owned());
-    }
-    Err(JobError::Lease(format!("{text:?} is not an absolute path")))
-}
-
-/// A format by its name; none: by the extension.
-fn disk_format(text: &str) -> Result<Option<DiskFormat>, JobError> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    text.parse()
-        .map(Some)
-        .map_err(|error| JobError::Lease(format!("{error}")))
 }

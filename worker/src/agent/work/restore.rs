@@ -14,9 +14,10 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::MachineId;
 
-use super::{Done, disk_format, host_path};
-use crate::agent::error::JobError;
+use super::Done;
 use crate::agent::job::{INDEX_PATIENCE, Job};
+use crate::agent::job_error::JobError;
+use crate::agent::paths::{disk_format, host_path};
 use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::Stage;
 use crate::control::manifests::read_logged;
@@ -91,7 +92,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
             Some(job.unless_stopped(Box::pin(anew)).await?)
         }
     };
-    let mut warnings = restore::losses(&reader, &manifest, (&placed, existing), anew.is_some()).await;
+    let mut warnings = crate::live::losses(&reader, &manifest, (&placed, existing), anew.is_some()).await;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let first = placed.first().map_or("", |placed| placed.disk.name.as_str());
     make_folder(&placed, &to).map_err(|source| WorkerError::sink(first, source))?;

@@ -16,21 +16,22 @@ use tresor_vocabulary::counts::Counts;
 
 use super::serve::PointServer;
 use super::{Done, place_of};
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::apart::PointRead;
 use crate::agent::port::machine::MachineTarget;
 use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::StopCause;
-use crate::apart::processes::{Process, Word};
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
 use crate::live::anew::{self, Anew};
 use crate::live::bare::Bare;
 use crate::live::hypervisor::Hypervisor;
+use crate::live::losses;
 use crate::live::now::{self, Moving, NOTES, Step};
 use crate::live::{LiveConfig, LiveError, MachineConfig};
-use crate::restore::{Existing, Placed, choose_disks, lacking, losses, place_disks};
+use crate::processes::{Process, Word};
+use crate::restore::{Existing, Placed, choose_disks, lacking, place_disks};
 use crate::served::orders::Listen;
 use crate::source::DiskFormat;
 
@@ -281,12 +282,12 @@ impl<'a> Start<'a> {
                 Ok(Step::Done) => return Ok(()),
                 Ok(step) => step,
                 // libvirt may be starting anew. The next attempt would come later than the next look.
-                Err(JobError::Worker(WorkerError::Machine(LiveError::Hypervisor(error)))) if failures < FAILURES => {
+                Err(error) if matches!(error.component(), Some(LiveError::Hypervisor(_))) && failures < FAILURES => {
                     failures += 1;
                     tracing::warn!(error = chain(&error), "could not look after the machine; trying again");
                     Step::Wait
                 }
-                Err(JobError::Worker(WorkerError::Machine(error @ LiveError::Unstarted { .. }))) if starts < STARTS => {
+                Err(error) if matches!(error.component(), Some(LiveError::Unstarted { .. })) && starts < STARTS => {
                     starts += 1;
                     tracing::warn!(error = chain(&error), "trying again");
                     Step::Wait

@@ -16,8 +16,8 @@ use tresor_vocabulary::ids::{PointId, SessionId};
 
 use super::{Done, catalogue};
 use crate::agent::asking::Asking;
-use crate::agent::error::JobError;
 use crate::agent::job::Job;
+use crate::agent::job_error::JobError;
 use crate::agent::port::sweep::{ItemShare, SweepStep, SweepWork, Swept};
 use crate::agent::port::{AdoptedPoint, LoggedPoint, Outcome};
 use crate::agent::progress::Stage;

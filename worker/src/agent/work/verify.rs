@@ -14,8 +14,8 @@ use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::level::Level;
 
 use super::Done;
-use crate::agent::error::JobError;
 use crate::agent::job::{INDEX_PATIENCE, Job};
+use crate::agent::job_error::JobError;
 use crate::agent::port::{Findings, LoggedPoint, Outcome, VerifyWork};
 use crate::agent::progress::Stage;
 use crate::agent::vaults::JobVault;

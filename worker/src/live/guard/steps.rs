@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::agent::port::guest::Hold;
 use crate::live::claim::{Held, How};
 use crate::live::hypervisor::State;
 use crate::live::room::{self, Bounds, End};
@@ -38,17 +39,6 @@ const DOUBTFUL_TRIES: u32 = 3;
 const RESUMES_MAX: u32 = 30;
 /// How long a job may still appear whose beginning has failed, as far as was known.
 const UNSURE: Duration = Duration::from_secs(10);
-
-/// How a guest is held while its backup begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Hold {
-    /// Its file systems are frozen.
-    Freeze,
-    /// The machine stands still.
-    Suspend,
-    /// It is not.
-    Nothing,
-}
 
 /// What a guard is to do, for all of its life.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

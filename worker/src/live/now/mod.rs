@@ -113,11 +113,6 @@ pub(crate) fn place(folder: &Path, format: Option<DiskFormat>, point: PointId) -
     name::socket_in(folder, &name).ok_or_else(|| LiveError::LongPath(folder.to_owned()))
 }
 
-/// Whether an image stands on a served point, by what it says of what is below it.
-pub(crate) fn is_served(below: &str) -> bool {
-    below.starts_with("json:") && below.contains("/.tresor-")
-}
-
 /// Looks at the image of a disk.
 async fn look_at<T: Send + 'static>(
     (disk, path): (&str, &Path),

@@ -15,8 +15,8 @@ use tresor_storage::recipe::Root;
 use tresor_vocabulary::ids::JobId;
 
 use super::*;
-use crate::apart::processes::Processes;
 use crate::live::bare::Bare;
+use crate::processes::Processes;
 use crate::restore::place_disks;
 
 const MIB: u64 = 1 << 20;
@@ -138,10 +138,7 @@ async fn a_machine_that_only_a_person_can_start_again_is_not_ended() {
     let folder = tempfile::tempdir().unwrap();
     let mut moving = moving(folder.path(), &folder.path().join("vda.qcow2"), 0);
     let refused = moving.act(Step::Restart).await.unwrap_err();
-    assert!(
-        matches!(refused, WorkerError::Machine(LiveError::Halted(_))),
-        "{refused}"
-    );
+    assert!(matches!(refused.component(), Some(LiveError::Halted(_))), "{refused}");
     assert!(moving.notes.has_started, "nobody waits for libvirt to start it");
 }
 
@@ -253,7 +250,7 @@ async fn an_attempt_that_came_to_its_end_is_known_until_its_job_has_ended() {
 
     // Nothing needs the point, and its process is dead.
     assert!(!is_needed(&room));
-    let left = crate::apart::left(folder.path()).await.unwrap();
+    let left = crate::processes::left(folder.path()).await.unwrap();
     assert_eq!(left, BTreeSet::from([JobId(7)]));
     let hypervisor = Arc::new(Bare::new(&room.join("qmp")));
     let next = Moving::load(&room.join(NOTES), hypervisor).await.unwrap();

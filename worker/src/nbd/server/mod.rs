@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -28,7 +29,6 @@ use tresor_storage::bounds::SEGMENT;
 use tresor_vocabulary::causes::chain;
 
 use crate::blocking::lock;
-use crate::point_disk::{Piece, PointDisk, Stretch};
 use negotiation::Agreed;
 use newcomers::{Newcomers, Place};
 
@@ -42,6 +42,24 @@ const SEND_BUFFER: usize = 1 << 20;
 
 /// Why a disk cannot be read at some place.
 pub type ExportError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Some bytes of a disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Piece {
+    /// As they are; they may be zeros.
+    Data(Bytes),
+    /// So many zeros.
+    Hole(u64),
+}
+
+/// A part of a disk that is a hole as a whole, or has data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stretch {
+    /// In bytes.
+    pub length: u64,
+    /// It reads as zeros, and nothing is stored for it.
+    pub is_hole: bool,
+}
 
 /// A disk as clients read it.
 #[async_trait]
@@ -59,21 +77,6 @@ pub trait Exported: Send + Sync + 'static {
 
     /// Which parts of a range have data.
     async fn stretches(&self, range: Range<u64>) -> Result<Vec<Stretch>, ExportError>;
-}
-
-#[async_trait]
-impl Exported for PointDisk {
-    fn size(&self) -> u64 {
-        Self::size(self)
-    }
-
-    async fn read(&self, offset: u64, length: u64) -> Result<Vec<Piece>, ExportError> {
-        Ok(Self::read(self, offset, length).await?)
-    }
-
-    async fn stretches(&self, range: Range<u64>) -> Result<Vec<Stretch>, ExportError> {
-        Ok(Self::stretches(self, range).await?)
-    }
 }
 
 /// A disk under a name.

@@ -14,8 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::negotiation::{Agreed, Chosen, Negotiation};
 use super::wire::{self, Command, Errno, Malformed, Request};
-use super::{Export, ServerLimits};
-use crate::point_disk::{Piece, Stretch};
+use super::{Export, Piece, ServerLimits, Stretch};
 
 /// Heads of requests are read through this.
 const READ_BUFFER: usize = 4 << 10;

@@ -15,7 +15,7 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::VaultId;
 
 use super::{AGAIN, Keeper, KeeperError, OPENING, OPENING_AT_ONCE, Open, UPKEEP, stays_after};
-use crate::agent::error::JobError;
+use crate::agent::job_error::JobError;
 use crate::agent::port::{LeaseVault, Life};
 use crate::agent::vaults::{SlotVault, read_list};
 use crate::blocking::blocking;

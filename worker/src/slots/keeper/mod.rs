@@ -44,7 +44,7 @@ use super::owner::{OwnedVault, Owner};
 use super::peers::Peers;
 use super::rebuild::Work;
 use super::view::{View, Views};
-use crate::agent::error::JobError;
+use crate::agent::job_error::JobError;
 use crate::agent::port::{CallError, Life};
 use crate::agent::vaults::SlotVault;
 

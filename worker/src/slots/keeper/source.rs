@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 
-use crate::agent::error::JobError;
+use crate::agent::job_error::JobError;
 use crate::agent::port::{CallError, IndexVaults, LeaseVault, Life};
 use crate::agent::vaults::SlotVault;
 use crate::slots::Works;

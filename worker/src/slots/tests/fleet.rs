@@ -33,7 +33,7 @@ use tresor_vocabulary::ids::{ItemId, PointId, SessionId, VaultId, WorkerId};
 use super::log::{CLUSTER, Granted, Log, LogControl};
 use super::net::Net;
 use super::store::Counted;
-use crate::agent::error::JobError;
+use crate::agent::job_error::JobError;
 use crate::agent::port::{CallError, IndexVaults, LeaseVault, Life};
 use crate::agent::vaults::SlotVault;
 use crate::backup::{self, BackupDisk, BackupOutcome, BackupRequest, Changes, Effort, Engine, Shares, Steering};

@@ -18,7 +18,7 @@ use super::net::Net;
 use crate::backup::Shares as _;
 use crate::slots::lists::Lists;
 use crate::slots::map::SlotMap;
-use crate::slots::map::tests::{message, owner, run};
+use crate::slots::map::testing::{message, owner, run};
 use crate::slots::owner::Owner;
 use crate::slots::peers::Peers;
 use crate::slots::router::Routed;

@@ -72,7 +72,7 @@ impl Coordinator for AsWorker {
         )
     }
 
-    async fn next_lease(&self, life: Life, free: u32, wait: Duration) -> Result<Option<Offer>, CallError> {
+    async fn next_lease(&self, life: Life, free: u32, wait: Duration, _: bool) -> Result<Option<Offer>, CallError> {
         if free == 0 {
             // Here is no work that needs no permit.
             // Real time: a long poll. No test depends on its length.

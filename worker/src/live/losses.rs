@@ -4,10 +4,10 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::causes::chain;
 
-use super::place::{Existing, Placed, spec_of};
+use super::attached::RUNNING;
+use super::domain::Domain;
 use crate::backup::attachments;
-use crate::live::attached::RUNNING;
-use crate::live::domain::Domain;
+use crate::restore::{Existing, Placed, spec_of};
 
 /// Warnings about restored disks, a sentence each. `defines_machine`: the restore also defines their machine, which names the size of their sectors.
 pub async fn losses(

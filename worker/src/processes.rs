@@ -18,10 +18,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::io::BufReader;
 use tokio::net::UnixStream;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, PointId, hex, unhex};
 
-use super::lines;
+use crate::agent::failure::Failure;
 use crate::agent::port::{Beat, LeaseId};
+use crate::apart::lines;
 use crate::blocking::lock;
 use crate::control::ControlError;
 use crate::files;
@@ -104,6 +106,14 @@ pub(crate) fn is_dead(error: &io::Error) -> bool {
 }
 
 impl Processes {
+    /// ◆ Makes a failure transient if the job's process still runs here, or its point is needed. Else the log would release the point beneath a VM.
+    pub(crate) fn keep_open(&self, job: JobId, mut failure: Failure) -> Failure {
+        if failure.kind != Kind::Lost && self.has(job) {
+            failure.kind = Kind::Retry;
+        }
+        failure
+    }
+
     /// Finds what earlier workers started. `folder` is the worker's.
     pub(crate) fn open(folder: &Path) -> Result<Self, ControlError> {
         let folder = folder.join("apart");
@@ -247,6 +257,16 @@ impl Processes {
     }
 }
 
+/// The jobs whose processes have outlived the worker with this folder, or whose points something still needs. No worker may have the folder now.
+///
+/// # Errors
+/// When the folder cannot be read.
+pub async fn left(folder: &Path) -> Result<BTreeSet<JobId>, ControlError> {
+    let processes = Processes::open(folder)?;
+    processes.forget_dead().await;
+    Ok(processes.all().into_iter().map(|(job, _)| job).collect())
+}
+
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
@@ -308,7 +328,7 @@ mod tests {
         assert!(processes.has(PROCESS.0) && processes.need_of(&PROCESS).is_some());
         let other = (JobId(8), PROCESS.1);
         processes.begin(other).unwrap();
-        let left = crate::apart::left(folder.path()).await.unwrap();
+        let left = crate::processes::left(folder.path()).await.unwrap();
         assert_eq!(left, BTreeSet::from([PROCESS.0]));
         processes.forget(&PROCESS);
         // Other names in the folder are nobody's.
