@@ -24,6 +24,46 @@ const OURS: [&str; 5] = [
     "tresor_storage",
     "tresor_worker",
 ];
+/// The released path of each module, and the log target that it has in its inner crate.
+const TARGETS: &[(&str, &str)] = &[
+    ("tresor_coordinator::clocks", "tresor_coordinator_node::clocks"),
+    ("tresor_coordinator::lead", "tresor_coordinator_leader"),
+    ("tresor_coordinator::node", "tresor_coordinator_node::node"),
+    ("tresor_coordinator::notify", "tresor_coordinator_notify"),
+    ("tresor_coordinator::peers", "tresor_coordinator_node::peers"),
+    ("tresor_coordinator::raft", "tresor_coordinator_raft::raft"),
+    ("tresor_coordinator::rpc", "tresor_coordinator_api::rpc"),
+    ("tresor_coordinator::schedule", "tresor_coordinator_schedule"),
+    ("tresor_coordinator::security", "tresor_coordinator_security"),
+    ("tresor_coordinator::state", "tresor_coordinator_state"),
+    ("tresor_coordinator::store", "tresor_coordinator_raft::store"),
+    ("tresor_coordinator::view", "tresor_coordinator_view"),
+    ("tresor_worker::agent", "tresor_worker_lease"),
+    ("tresor_worker::agent", "tresor_worker_peers::places"),
+    ("tresor_worker::agent", "tresor_worker_peers::vaults"),
+    ("tresor_worker::apart", "tresor_worker_hypervisor::processes"),
+    ("tresor_worker::apart", "tresor_worker_lease::detached"),
+    ("tresor_worker::backup", "tresor_worker_pipeline::backup"),
+    ("tresor_worker::control", "tresor_worker_pipeline::control"),
+    ("tresor_worker::copies", "tresor_worker_maintenance::copies"),
+    ("tresor_worker::guest_files", "tresor_worker_mount::guest_files"),
+    ("tresor_worker::helpers", "tresor_worker_peers::helpers"),
+    ("tresor_worker::home", "tresor_worker_pipeline::home"),
+    ("tresor_worker::index", "tresor_worker_pipeline::index"),
+    ("tresor_worker::limits", "tresor_worker_pipeline::limits"),
+    ("tresor_worker::live", "tresor_worker_hypervisor::live"),
+    ("tresor_worker::nbd", "tresor_worker_nbd"),
+    ("tresor_worker::objects", "tresor_worker_pipeline::objects"),
+    ("tresor_worker::qemu", "tresor_worker_disk::qemu"),
+    ("tresor_worker::relay", "tresor_worker_peers::relay"),
+    ("tresor_worker::restore", "tresor_worker_pipeline::restore"),
+    ("tresor_worker::served", "tresor_worker_mount::served"),
+    ("tresor_worker::sink", "tresor_worker_disk::sink"),
+    ("tresor_worker::slots", "tresor_worker_peers::slots"),
+    ("tresor_worker::source", "tresor_worker_disk::source"),
+    ("tresor_worker::sweep", "tresor_worker_maintenance::sweep"),
+    ("tresor_worker::unfinished", "tresor_worker_disk::unfinished"),
+];
 /// The span of a whole command. People recognise it by the command that they typed.
 const COMMAND: &str = "command";
 /// The variable in which a program that starts others names its trace.
@@ -44,8 +84,21 @@ fn filter(words: &str, is_service: bool) -> String {
             }
             directives.join(",")
         }
-        _ => words.to_owned(),
+        _ => words
+            .split(',')
+            .flat_map(with_inner_crates)
+            .collect::<Vec<_>>()
+            .join(","),
     }
+}
+
+/// A directive of a filter, and its equivalents for inner crates. Users name a module by its public path, such as
+/// `tresor_worker::nbd`, but its lines have the target of the crate that defines it.
+fn with_inner_crates(directive: &str) -> Vec<String> {
+    let inner = TARGETS
+        .iter()
+        .filter_map(|(path, target)| Some(format!("{target}{}", directive.strip_prefix(path)?)));
+    inner.chain([directive.to_owned()]).collect()
 }
 
 /// Leaves out the span of the command. It names a level, because else every call of libraries asks all filters whether somebody wants to hear of it.
@@ -128,7 +181,12 @@ pub(crate) fn command(verb: &str) -> Span {
 }
 
 #[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
+    use std::any::type_name;
+
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
     use tracing_subscriber::layer::Filter;
 
     use super::*;
@@ -141,7 +199,35 @@ mod tests {
         );
         assert_eq!(filter("error", true), "error");
         assert_eq!(filter("INFO", false), filter("info", false));
-        assert_eq!(filter("tresor_worker::nbd=trace", false), "tresor_worker::nbd=trace");
+        assert_eq!(filter("h2=debug,warn", false), "h2=debug,warn");
+    }
+
+    #[test]
+    fn a_filter_names_a_module_by_its_public_path() {
+        let targets = [
+            ("tresor_worker::nbd", type_name::<tresor_worker::nbd::NbdClient>()),
+            (
+                "tresor_worker::nbd::client",
+                type_name::<tresor_worker::nbd::NbdClient>(),
+            ),
+            ("tresor_worker::live", type_name::<tresor_worker::live::LiveError>()),
+            ("tresor_worker::home", type_name::<tresor_worker::home::HomeError>()),
+            ("tresor_worker", type_name::<tresor_worker::source::SourceError>()),
+            (
+                "tresor_coordinator::lead",
+                type_name::<tresor_coordinator::lead::Presence>(),
+            ),
+            (
+                "tresor_coordinator::raft",
+                type_name::<tresor_coordinator::raft::Config>(),
+            ),
+        ];
+        for (module, target) in targets {
+            let filter: Targets = filter(&format!("warn,{module}=trace"), false).parse().unwrap();
+            assert!(filter.would_enable(target, &Level::TRACE), "{module}: {filter}");
+            let other = type_name::<tresor_coordinator::state::State>();
+            assert!(!filter.would_enable(other, &Level::INFO), "{module}: {filter}");
+        }
     }
 
     #[test]

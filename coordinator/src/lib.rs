@@ -13,21 +13,23 @@
 #![doc = include_str!("example.rs")]
 #![doc = "```"]
 
-pub mod clocks;
-pub mod lead;
-pub mod node;
-pub(crate) mod notify;
-pub(crate) mod peers;
 pub mod process;
-pub mod raft;
-pub mod rpc;
-pub mod schedule;
-pub mod security;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod simulation;
-pub mod state;
-pub mod store;
+
+use tresor_coordinator_node::peers;
+use tresor_coordinator_notify as notify;
 #[cfg(test)]
-pub(crate) mod testing;
-pub mod view;
+use tresor_coordinator_state::testing;
+
+pub use tresor_coordinator_api::rpc;
+pub use tresor_coordinator_leader as lead;
+pub use tresor_coordinator_node::clocks;
+pub use tresor_coordinator_node::node;
+pub use tresor_coordinator_raft::raft;
+pub use tresor_coordinator_raft::store;
+pub use tresor_coordinator_schedule as schedule;
+pub use tresor_coordinator_security as security;
+pub use tresor_coordinator_state as state;
+pub use tresor_coordinator_view as view;

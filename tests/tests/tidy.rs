@@ -13,6 +13,49 @@ use serde_json::Value;
 /// Longest Rust file, its unit tests not counted. Most have 100 to 400 lines; one that needs more has two subjects.
 const LINES_MAX: usize = 700;
 
+/// Most product lines in a crate. A larger one compiles too long after each change.
+const CRATE_LINES_MAX: usize = 15_000;
+
+/// The crates inside `coordinator` and `worker`, lowest first. Each may use the crates that it names, and what those may use.
+const INNER: [(&str, &[&str]); 18] = [
+    ("tresor-coordinator-raft", &[]),
+    ("tresor-coordinator-schedule", &[]),
+    ("tresor-coordinator-state", &[]),
+    (
+        "tresor-coordinator-leader",
+        &["tresor-coordinator-schedule", "tresor-coordinator-state"],
+    ),
+    ("tresor-coordinator-view", &["tresor-coordinator-leader"]),
+    (
+        "tresor-coordinator-node",
+        &["tresor-coordinator-leader", "tresor-coordinator-raft"],
+    ),
+    ("tresor-coordinator-security", &["tresor-coordinator-state"]),
+    (
+        "tresor-coordinator-notify",
+        &[
+            "tresor-coordinator-node",
+            "tresor-coordinator-security",
+            "tresor-coordinator-view",
+        ],
+    ),
+    ("tresor-coordinator-api", &["tresor-coordinator-notify"]),
+    ("tresor-worker-host", &[]),
+    ("tresor-worker-nbd", &["tresor-worker-host"]),
+    ("tresor-worker-disk", &["tresor-worker-nbd"]),
+    ("tresor-worker-pipeline", &["tresor-worker-disk"]),
+    ("tresor-worker-lease", &["tresor-worker-pipeline"]),
+    ("tresor-worker-hypervisor", &["tresor-worker-lease"]),
+    ("tresor-worker-mount", &["tresor-worker-hypervisor"]),
+    ("tresor-worker-peers", &["tresor-worker-lease"]),
+    ("tresor-worker-maintenance", &["tresor-worker-lease"]),
+];
+
+/// The crate in whose directory an inner crate is.
+fn outer(inner: &str) -> &str {
+    inner.rsplit_once('-').unwrap().0
+}
+
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
@@ -79,7 +122,7 @@ fn crates_depend_only_along_the_arrows() {
         "tresor-console",
     ];
     // cli ──► coordinator ──► proto ◄── worker ──► storage, and cli ──► console ──► proto; all stand on vocabulary. Tests and benches see all, nothing sees them.
-    let arrows: BTreeMap<&str, &[&str]> = BTreeMap::from([
+    let outer_arrows: BTreeMap<&str, &[&str]> = BTreeMap::from([
         ("tresor-vocabulary", [].as_slice()),
         ("tresor-proto", &["tresor-vocabulary"]),
         ("tresor-storage", &["tresor-vocabulary"]),
@@ -94,6 +137,16 @@ fn crates_depend_only_along_the_arrows() {
         ("tresor-benches", &ALL),
         ("tresor-testkit", &["tresor-vocabulary"]),
     ]);
+    let mut arrows: BTreeMap<&str, Vec<&str>> = outer_arrows.iter().map(|(name, to)| (*name, to.to_vec())).collect();
+    for (inner, below) in INNER {
+        let mut allowed = outer_arrows[outer(inner)].to_vec();
+        for below in below {
+            allowed.push(below);
+            allowed.extend(&arrows[below]);
+        }
+        arrows.insert(inner, allowed);
+        arrows.get_mut(outer(inner)).unwrap().push(inner);
+    }
     let dependencies = dependencies();
     let ours: BTreeSet<&str> = dependencies.keys().map(String::as_str).collect();
     assert_eq!(
@@ -133,25 +186,8 @@ fn only_tests_depend_on_the_test_kit() {
 #[test]
 fn folders_import_nothing_that_stands_above_them() {
     // Each folder, and those beside it that its code must not name. What decides is below, and knows nobody who asks.
-    let above: [(&str, &[&str]); 14] = [
-        (
-            "coordinator/src/state",
-            &["lead", "view", "node", "notify", "rpc", "process"],
-        ),
-        (
-            "coordinator/src/schedule",
-            &["lead", "view", "node", "notify", "rpc", "process"],
-        ),
-        (
-            "coordinator/src/security",
-            &["lead", "view", "node", "notify", "rpc", "process"],
-        ),
-        ("coordinator/src/lead", &["view", "node", "notify", "rpc", "process"]),
-        ("coordinator/src/view", &["node", "notify", "rpc", "process"]),
-        ("coordinator/src/node", &["view", "notify", "rpc", "process"]),
-        ("coordinator/src/notify", &["rpc", "process"]),
-        ("coordinator/src/rpc", &["process"]),
-        ("worker/src/index", &["home", "slots", "agent"]),
+    let above: [(&str, &[&str]); 6] = [
+        ("worker/pipeline/src/index", &["home"]),
         ("cli/src/args", &["config", "cluster", "embedded", "app", "verb"]),
         ("cli/src/config", &["cluster", "embedded", "app", "verb"]),
         ("cli/src/cluster", &["embedded", "app", "verb"]),
@@ -196,7 +232,14 @@ fn crates_do_not_know_what_is_not_theirs() {
     let dependencies = dependencies();
     let mut found = Vec::new();
     for (member, names) in forbidden {
-        let needs = &dependencies[member];
+        let inner = INNER
+            .iter()
+            .map(|(inner, _)| *inner)
+            .filter(|inner| outer(inner) == member);
+        let needs: BTreeSet<String> = inner
+            .chain([member])
+            .flat_map(|name| dependencies[name].clone())
+            .collect();
         found.extend(
             names
                 .iter()
@@ -236,6 +279,24 @@ fn rust_files_have_one_subject() {
 }
 
 #[test]
+fn the_crates_of_coordinator_and_worker_stay_small() {
+    let mut lines: BTreeMap<String, usize> = BTreeMap::new();
+    for path in files(&[".rs"]) {
+        let name = path.to_str().unwrap();
+        let is_ours = ["coordinator/", "worker/"].iter().any(|top| name.starts_with(top));
+        let is_test = ["test", "simulation"].iter().any(|word| name.contains(word));
+        if let Some((directory, _)) = name.split_once("/src/").filter(|_| is_ours && !is_test) {
+            let count = read(&path).lines().take_while(|line| *line != "mod tests {").count();
+            *lines.entry(directory.to_owned()).or_default() += count;
+        }
+    }
+    assert_eq!(lines.len(), INNER.len() + 2);
+    let large = lines.iter().filter(|(_, lines)| **lines > CRATE_LINES_MAX);
+    let found: Vec<String> = large.map(|(name, lines)| format!("{name}: {lines} lines")).collect();
+    assert_none(&found, "split these crates");
+}
+
+#[test]
 fn every_file_of_tests_is_a_part_of_its_test_program() {
     // Cargo looks for no test programs by itself, so a file that is named nowhere would never run.
     let mut found = Vec::new();
@@ -263,7 +324,9 @@ fn every_library_has_an_example_on_its_front_page_that_runs() {
     let mut found = Vec::new();
     for front in files(&["/src/lib.rs"]) {
         // What tests or benchmarks share is for them alone, and they are its examples. The command line is for its own program.
-        if ["tests", "benches", "cli"].iter().any(|own| front.starts_with(own)) {
+        // An inner crate is reached through its outer one, which has the example.
+        let is_inner = front.components().count() > 3;
+        if is_inner || ["tests", "benches", "cli"].iter().any(|own| front.starts_with(own)) {
             continue;
         }
         let example = front.with_file_name("example.rs");

@@ -19,38 +19,35 @@
 #![doc = "```"]
 
 pub mod agent;
-pub mod apart;
-pub mod backup;
-mod blocking;
-mod byte_locks;
-mod clock;
-pub mod control;
-pub mod copies;
-mod cores;
-mod damage;
-pub mod error;
-pub mod extent;
-mod files;
-pub mod guest_files;
-mod helpers;
-pub mod home;
-pub mod index;
-pub mod limits;
-pub mod live;
 pub mod metrics;
-pub mod nbd;
-mod objects;
-pub mod point_disk;
-pub mod processes;
-pub mod progress;
-mod qemu;
-mod relay;
-pub mod restore;
-pub mod served;
-pub mod sink;
-pub mod slots;
-pub mod source;
-pub mod sweep;
-pub mod unfinished;
+
+use tresor_worker_host::blocking;
+use tresor_worker_peers::helpers;
+use tresor_worker_peers::relay;
+use tresor_worker_pipeline::damage;
+use tresor_worker_pipeline::files;
+
+pub use tresor_worker_disk::sink;
+pub use tresor_worker_disk::source;
+pub use tresor_worker_disk::unfinished;
+pub use tresor_worker_host::extent;
+pub use tresor_worker_host::progress;
+pub use tresor_worker_hypervisor::live;
+pub use tresor_worker_hypervisor::processes;
+pub use tresor_worker_lease::apart;
+pub use tresor_worker_maintenance::copies;
+pub use tresor_worker_maintenance::sweep;
+pub use tresor_worker_mount::guest_files;
+pub use tresor_worker_mount::served;
+pub use tresor_worker_nbd as nbd;
+pub use tresor_worker_peers::slots;
+pub use tresor_worker_pipeline::backup;
+pub use tresor_worker_pipeline::control;
+pub use tresor_worker_pipeline::error;
+pub use tresor_worker_pipeline::home;
+pub use tresor_worker_pipeline::index;
+pub use tresor_worker_pipeline::limits;
+pub use tresor_worker_pipeline::point_disk;
+pub use tresor_worker_pipeline::restore;
 
 pub use error::WorkerError;

@@ -145,14 +145,7 @@ fn every_command_that_is_named_somewhere_can_be_typed() {
         }
     };
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    for folder in [
-        "cli/src",
-        "worker/src",
-        "coordinator/src",
-        "storage/src",
-        "proto/src",
-        "docs",
-    ] {
+    for folder in ["cli/src", "worker", "coordinator", "storage/src", "proto/src", "docs"] {
         files(&top.join(folder), &mut check);
     }
     for page in ["README.md", "CHANGELOG.md"] {

@@ -170,6 +170,7 @@ fn of_kind(kind: Kind, vault: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::agent::failure::TEXT_MAX;
     use crate::sink::SinkError;
     use crate::source::SourceError;
 

@@ -11,34 +11,33 @@
 //! coordinator), `lease` (when a lease is over, and what must stop), `runner`, `job`, `control`, `vaults` and `work`.
 
 mod asking;
-pub(crate) mod calls;
-pub mod client;
 mod config;
 mod control;
 mod coordinators;
 pub mod error;
-pub mod failure;
 mod hints;
 mod job;
-pub(crate) mod job_error;
 pub mod join;
 mod lease;
-pub(crate) mod listener;
 mod log;
 mod look;
-pub(crate) mod paths;
-mod places;
-pub mod port;
 mod progress;
 mod runner;
 mod running;
 mod start;
 mod store_reports;
 mod together;
-mod unfinished_disks;
-pub(crate) mod vaults;
-pub(crate) mod wire;
 pub(crate) mod work;
+
+pub(crate) use tresor_worker_lease::calls;
+pub use tresor_worker_lease::client;
+pub use tresor_worker_lease::failure;
+pub(crate) use tresor_worker_lease::job_error;
+pub(crate) use tresor_worker_lease::paths;
+pub use tresor_worker_lease::port;
+pub(crate) use tresor_worker_lease::wire;
+use tresor_worker_peers::places;
+pub(crate) use tresor_worker_peers::vaults;
 
 pub use client::{Channels, Client};
 pub use config::{AgentConfig, PERMITS_MAX};

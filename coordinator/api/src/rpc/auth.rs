@@ -1,0 +1,546 @@
+//! Finds out who calls, and whether they may.
+//!
+//! There are four ways to recognise a caller, in this order:
+//! 1. The local socket of an embedded node, because the file system admitted them. Or the node's own process, with the worker in it.
+//! 2. The certificate of a worker or a coordinator. The handshake checks it, and so does each call, because nodes are removed and certificates
+//!    expire while connections last. An expired or not yet valid certificate allows its worker only one call: the renewal of that certificate.
+//! 3. The name in a call that a coordinator passes on. Whoever has a coordinator's key also has the cluster key, so this gives nothing away.
+//! 4. An API token, or the secret of a browser that is signed in with one. Its hash must be in the state.
+//!
+//! This member's state may be behind the log. Whatever is removed, revoked or expired stays so, and is refused at once. Something *unknown* may be
+//! new. Only a leader that has made sure that it knows everything refuses it. Another member passes the call on, or asks the caller to try again.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use http::HeaderMap;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
+use tresor_proto::tls::{PeerCertificate, PeerError, PeerInfo, Revocations, Role as NodeRole};
+use tresor_proto::v1::ErrorInfo;
+use tresor_vocabulary::ids::{MemberId, TokenId, WorkerId};
+
+use super::caller::Caller;
+use super::forward;
+use super::guesses::{Guesses, Place};
+use super::metrics::Denied;
+use super::permissions::{Access, LOCAL};
+use crate::node::{Handle, NodeError};
+use crate::security::Permission;
+use crate::security::token::{ApiToken, TokenHash};
+use crate::state::State;
+use crate::state::entry::{Actor, Time};
+use crate::state::rows::{Token, TokenUse};
+use crate::state::visits::Visit;
+
+/// What everybody hears whose token is not good, whatever is wrong with it.
+const NOT_GOOD: &str = "this cluster does not accept the token";
+
+/// A call turned away, and as what it is counted.
+#[derive(Debug)]
+pub(crate) struct TurnedAway {
+    pub why: Denied,
+    pub status: Box<Status>,
+}
+
+impl TurnedAway {
+    fn new(why: Denied, code: Code, message: impl Into<String>, hint: &str) -> Self {
+        let kind = match code {
+            Code::Unavailable | Code::ResourceExhausted => "retry",
+            Code::Unimplemented => "invalid",
+            _ => "denied",
+        };
+        Self {
+            why,
+            status: Box::new(refusal(code, kind, message, hint, "")),
+        }
+    }
+}
+
+/// A status with an [`ErrorInfo`] among its details.
+pub(crate) fn refusal(code: Code, kind: &str, message: impl Into<String>, hint: &str, leader: &str) -> Status {
+    let info = ErrorInfo {
+        kind: kind.to_owned(),
+        field: String::new(),
+        hint: hint.to_owned(),
+        leader: leader.to_owned(),
+    };
+    Status::with_details(code, message, prost::Message::encode_to_vec(&info).into())
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Identity {
+    Known(Caller),
+    /// Nothing was shown.
+    Nobody,
+    /// A token that this member does not know, and the leader may.
+    Undecided,
+}
+
+/// Which nodes the state says are removed: asked in every handshake and with every call.
+#[derive(Debug, Clone)]
+pub(crate) struct Removed(Handle);
+
+impl Removed {
+    pub(crate) fn new(handle: Handle) -> Self {
+        Self(handle)
+    }
+}
+
+impl Revocations for Removed {
+    fn is_revoked(&self, peer: &PeerCertificate) -> bool {
+        self.0.read(|state| match peer.name.role {
+            NodeRole::Worker => state
+                .workers()
+                .get(&WorkerId(peer.name.id))
+                .is_some_and(|row| row.removed),
+            NodeRole::Coordinator => state
+                .members()
+                .get(&MemberId(peer.name.id))
+                .is_some_and(|row| row.removed),
+        })
+    }
+}
+
+enum TokenRow {
+    Unknown,
+    Found(Box<Found>),
+}
+
+/// A token as the state has it at a time.
+struct Found {
+    row: Token,
+    /// The browser whose secret was shown. It has the rights of this token.
+    visit: Option<Visit>,
+    now: Time,
+}
+
+impl Found {
+    /// Whether this is what was shown.
+    fn is(&self, shown: &ApiToken) -> bool {
+        let hash = self.visit.as_ref().map_or(&self.row.hash, |visit| &visit.hash);
+        postcard::from_bytes::<TokenHash>(hash).is_ok_and(|hash| hash.matches(shown.id, &shown.secret))
+    }
+
+    /// The role, or why nothing can be done with it.
+    fn role(&self) -> Result<String, &'static str> {
+        match &self.visit {
+            Some(visit) if visit.is_over(self.now) => Err("the session has ended; sign in again"),
+            _ => good(&self.row, self.now),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Auth {
+    handle: Handle,
+    me: MemberId,
+    removed: Removed,
+    guesses: Mutex<Guesses>,
+    since: Instant,
+}
+
+impl Auth {
+    pub(crate) fn new(handle: Handle, me: MemberId) -> Self {
+        Self {
+            removed: Removed::new(handle.clone()),
+            handle,
+            me,
+            guesses: Mutex::new(Guesses::default()),
+            since: Instant::now(),
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn guesses(&self) -> MutexGuard<'_, Guesses> {
+        // Every change of the table is complete, even if somebody panics.
+        self.guesses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Finds out who makes a call that needs `access`, and whether they may.
+    pub(crate) async fn admit(
+        &self,
+        access: Access,
+        headers: &HeaderMap,
+        peer: &PeerInfo,
+        wall: jiff::Timestamp,
+    ) -> Result<Identity, TurnedAway> {
+        if access == Access::Anyone {
+            return Ok(Identity::Nobody);
+        }
+        let identity = self.identify(access, headers, peer, wall).await?;
+        match &identity {
+            Identity::Known(caller) if access.is_given_to(&caller.role) => Ok(identity),
+            Identity::Known(caller) => {
+                let message = format!(
+                    "{} may not do this with the role {}; it needs the role {}",
+                    caller.name,
+                    caller.role,
+                    access.holders()
+                );
+                Err(TurnedAway::new(Denied::Role, Code::PermissionDenied, message, ""))
+            }
+            Identity::Nobody if access.is_for_people() => Err(TurnedAway::new(
+                Denied::Nothing,
+                Code::Unauthenticated,
+                "the call has no token",
+                "run `tresor login`",
+            )),
+            Identity::Nobody => Err(TurnedAway::new(
+                Denied::Nothing,
+                Code::Unauthenticated,
+                format!("only a {} with its certificate may do this", access.holders()),
+                "",
+            )),
+            Identity::Undecided => Ok(identity),
+        }
+    }
+
+    async fn identify(
+        &self,
+        access: Access,
+        headers: &HeaderMap,
+        peer: &PeerInfo,
+        wall: jiff::Timestamp,
+    ) -> Result<Identity, TurnedAway> {
+        let names_caller = headers.contains_key(forward::CALLER);
+        let certificate = match peer {
+            PeerInfo::Local { uid } => {
+                return Ok(Identity::Known(Caller {
+                    actor: Actor::Local { uid: *uid },
+                    name: format!("local user {uid}"),
+                    role: LOCAL.to_owned(),
+                    visit: None,
+                }));
+            }
+            PeerInfo::Inside { worker } => return self.worker(WorkerId(*worker)).await.map(Identity::Known),
+            PeerInfo::Remote { certificate, .. } => certificate.as_ref(),
+        };
+        let Some(certificate) = certificate else {
+            if names_caller {
+                return Err(not_a_coordinator());
+            }
+            return self.by_token(headers, peer, wall).await;
+        };
+        match peer.check(&self.removed, wall.as_second()) {
+            Ok(()) => {}
+            Err(PeerError::OutOfTime { .. }) if is_own_renewal(access, certificate, names_caller) => {}
+            Err(error) => return Err(self.unfit(&error, headers, certificate)),
+        }
+        let id = certificate.name.id;
+        match certificate.name.role {
+            NodeRole::Worker if names_caller => Err(not_a_coordinator()),
+            NodeRole::Worker => self.worker(WorkerId(id)).await.map(Identity::Known),
+            NodeRole::Coordinator if names_caller => self.forwarded(headers, wall).await.map(Identity::Known),
+            // The member that passed this on does not know the token.
+            NodeRole::Coordinator if headers.contains_key(forward::FORWARDED) && access.is_for_people() => {
+                self.by_token(headers, peer, wall).await
+            }
+            NodeRole::Coordinator => Ok(Identity::Known(self.member(MemberId(id)))),
+        }
+    }
+
+    /// Refuses a node that was removed, or whose certificate is not good now.
+    fn unfit(&self, error: &PeerError, headers: &HeaderMap, certificate: &PeerCertificate) -> TurnedAway {
+        let message = error.to_string();
+        let hands_on = headers.contains_key(forward::CALLER) || headers.contains_key(forward::FORWARDED);
+        match (certificate.name.role, error) {
+            (NodeRole::Coordinator, _) if hands_on => self.unfit_to_hand_on(message),
+            // It will renew its certificate by itself, and should then ask again over a new connection. It must not give up its report meanwhile.
+            (NodeRole::Worker, PeerError::OutOfTime { .. }) => {
+                TurnedAway::new(Denied::Certificate, Code::Unavailable, message, "")
+            }
+            _ => TurnedAway::new(
+                Denied::Certificate,
+                Code::Unauthenticated,
+                message,
+                "a removed machine can join again as a new one",
+            ),
+        }
+    }
+
+    /// Refuses a call that came through a coordinator that was removed a moment ago, or whose certificate has expired. Nothing is wrong with the caller, and
+    /// nothing was done: the caller asks again, here.
+    fn unfit_to_hand_on(&self, message: String) -> TurnedAway {
+        let here = self.handle.read(|state| address(state, self.me)).unwrap_or_default();
+        let hint = "ask another coordinator; `tresor coordinator list` shows them";
+        TurnedAway {
+            why: Denied::Certificate,
+            status: Box::new(refusal(Code::Unavailable, "retry", message, hint, &here)),
+        }
+    }
+
+    /// A coordinator, by its number. One that the state does not have is newer than the state: its certificate was made after its entry.
+    fn member(&self, id: MemberId) -> Caller {
+        let name = self
+            .handle
+            .read(|state| state.members().get(&id).map(|row| row.name.clone()));
+        Caller {
+            actor: Actor::Member(id),
+            name: name.unwrap_or_else(|| format!("coordinator {id}")),
+            role: NodeRole::Coordinator.to_string(),
+            visit: None,
+        }
+    }
+
+    /// A worker, by its number, if the state has it and it is not removed.
+    async fn worker(&self, id: WorkerId) -> Result<Caller, TurnedAway> {
+        let look = |state: &State| state.workers().get(&id).map(|row| (row.name.clone(), row.removed));
+        let mut found = self.handle.read(look);
+        if found.is_none() {
+            // This worker joined a moment ago.
+            self.catch_up().await?;
+            found = self.handle.read(look);
+        }
+        match found {
+            Some((name, false)) => Ok(Caller {
+                actor: Actor::Worker(id),
+                name,
+                role: NodeRole::Worker.to_string(),
+                visit: None,
+            }),
+            removed => {
+                let what = removed.map_or("is not known", |_| "was removed");
+                Err(TurnedAway::new(
+                    Denied::Certificate,
+                    Code::Unauthenticated,
+                    format!("worker {id} {what} in this cluster"),
+                    "a removed machine can join again as a new one",
+                ))
+            }
+        }
+    }
+
+    /// Makes sure that what is not known here is not known at all.
+    async fn catch_up(&self) -> Result<(), TurnedAway> {
+        self.handle.barrier().await.map_err(|error| TurnedAway {
+            why: Denied::Certificate,
+            status: Box::new(unavailable(&self.handle, &error)),
+        })
+    }
+
+    /// The caller that a coordinator names, unless this state contradicts it. This member may know more than the one that passed the call on.
+    async fn forwarded(&self, headers: &HeaderMap, wall: jiff::Timestamp) -> Result<Caller, TurnedAway> {
+        let caller = forward::read(headers).ok_or_else(|| {
+            TurnedAway::new(
+                Denied::Certificate,
+                Code::InvalidArgument,
+                "this coordinator does not understand the caller that another coordinator named",
+                "run the same version of tresor on all coordinators",
+            )
+        })?;
+        match &caller.actor {
+            Actor::Token(id) => match self.token_row(caller.visit.unwrap_or(*id), wall).await? {
+                Some(TokenRow::Found(found)) => match found.role() {
+                    Ok(role) => Ok(Caller { role, ..caller }),
+                    Err(hint) => Err(not_good(hint)),
+                },
+                _ => Err(not_good("it is unknown")),
+            },
+            Actor::Worker(id) => self.worker(*id).await,
+            Actor::Member(id) => {
+                let is_removed = |state: &State| state.members().get(id).is_some_and(|row| row.removed);
+                if self.handle.read(is_removed) {
+                    let message = format!("coordinator {id} was removed from the cluster");
+                    return Err(TurnedAway::new(Denied::Certificate, Code::Unauthenticated, message, ""));
+                }
+                Ok(self.member(*id))
+            }
+            Actor::Local { .. } => Ok(caller),
+            // Nobody calls with these identities.
+            Actor::Cluster | Actor::Founder => Err(not_a_coordinator()),
+        }
+    }
+
+    /// The row of a token; none if this member cannot say whether there is one.
+    async fn token_row(&self, id: TokenId, wall: jiff::Timestamp) -> Result<Option<TokenRow>, TurnedAway> {
+        let look = |state: &State| {
+            let visit = state.visits().get(&id);
+            let row = state.tokens().get(&visit.map_or(id, |visit| visit.of));
+            row.map_or(TokenRow::Unknown, |row| {
+                TokenRow::Found(Box::new(Found {
+                    row: row.clone(),
+                    visit: visit.cloned(),
+                    now: expiry_clock(state, wall),
+                }))
+            })
+        };
+        if let found @ TokenRow::Found(..) = self.handle.read(look) {
+            return Ok(Some(found));
+        }
+        if !self.handle.leadership().borrow().is_me {
+            return Ok(None);
+        }
+        self.catch_up().await?;
+        Ok(Some(self.handle.read(look)))
+    }
+
+    async fn by_token(
+        &self,
+        headers: &HeaderMap,
+        peer: &PeerInfo,
+        wall: jiff::Timestamp,
+    ) -> Result<Identity, TurnedAway> {
+        let place = place(peer);
+        let token = match ApiToken::find(&MetadataMap::from_headers(only_authorization(headers))) {
+            Ok(Some(token)) => token,
+            Ok(None) => return Ok(Identity::Nobody),
+            Err(error) => {
+                self.check_guesses(place, None)?;
+                self.note_failure(peer);
+                return Err(not_good(&error.to_string()));
+            }
+        };
+        self.check_guesses(place, Some(token.id))?;
+        let Some(row) = self.token_row(token.id, wall).await? else {
+            return Ok(Identity::Undecided);
+        };
+        let mut is_guess = true;
+        let checked = match row {
+            TokenRow::Unknown => Err("it is unknown; perhaps it belongs to another cluster"),
+            TokenRow::Found(found) if found.is(&token) => {
+                // A page that is still open goes on asking when its session has ended.
+                is_guess = found.visit.is_none();
+                found.role().map(|role| (found, role))
+            }
+            TokenRow::Found(_) => Err("its secret is wrong"),
+        };
+        match checked {
+            Ok((found, role)) => {
+                if let Some(place) = place {
+                    self.guesses().succeeded(place, token.id, self.now_ms());
+                }
+                let Found { row, visit, .. } = *found;
+                Ok(Identity::Known(Caller {
+                    actor: Actor::Token(visit.as_ref().map_or(token.id, |visit| visit.of)),
+                    name: row.name,
+                    role,
+                    visit: visit.map(|_| token.id),
+                }))
+            }
+            Err(hint) => {
+                tracing::info!(token = %token, ?peer, reason = hint, "token refused");
+                if is_guess {
+                    self.note_failure(peer);
+                }
+                Err(not_good(hint))
+            }
+        }
+    }
+
+    /// Refuses to look at what comes from where too much failed lately.
+    pub(crate) fn check_guesses(&self, place: Option<Place>, token: Option<TokenId>) -> Result<(), TurnedAway> {
+        let Some(place) = place else {
+            return Ok(());
+        };
+        let now = self.now_ms();
+        let guesses = self.guesses();
+        let Some(wait) = guesses.wait(place, now) else {
+            return Ok(());
+        };
+        if token.is_some_and(|token| guesses.is_known(place, token, now)) {
+            return Ok(());
+        }
+        Err(TurnedAway::new(
+            Denied::Guesses,
+            Code::ResourceExhausted,
+            format!(
+                "too many invalid tokens came from this address; wait {} s",
+                wait.div_ceil(1000)
+            ),
+            "",
+        ))
+    }
+
+    /// Notes that something that was shown was not good.
+    pub(crate) fn note_failure(&self, peer: &PeerInfo) {
+        if let Some(place) = place(peer) {
+            self.guesses().failed(place, self.now_ms());
+        }
+    }
+}
+
+/// Whether a worker asks for its own next certificate. An expired one allows nothing else. `rpc/join` checks whether it
+/// is the worker's newest one.
+fn is_own_renewal(access: Access, certificate: &PeerCertificate, names_caller: bool) -> bool {
+    access == Access::With(Permission::Renew) && certificate.name.role == NodeRole::Worker && !names_caller
+}
+
+/// The place for counting a caller's failures. None for the local user, and for coordinators, which pass on the
+/// failures of others. An expired certificate makes nobody a node.
+pub(crate) fn place(peer: &PeerInfo) -> Option<Place> {
+    match peer {
+        PeerInfo::Remote { address, .. } if !peer.is_node(jiff::Timestamp::now().as_second()) => {
+            Some(Place::of(address.ip()))
+        }
+        _ => None,
+    }
+}
+
+/// Why no answer can be had from this member.
+pub(crate) fn unavailable(handle: &Handle, error: &NodeError) -> Status {
+    let leader = match error {
+        NodeError::NotLeader(Some(leader)) => handle.read(|state| address(state, *leader)),
+        _ => None,
+    };
+    refusal(
+        Code::Unavailable,
+        "retry",
+        error.to_string(),
+        "try again in a moment",
+        &leader.unwrap_or_default(),
+    )
+}
+
+pub(crate) fn address(state: &State, id: MemberId) -> Option<String> {
+    state.members().get(&id).map(|member| member.address.clone())
+}
+
+fn not_a_coordinator() -> TurnedAway {
+    TurnedAway::new(
+        Denied::Certificate,
+        Code::PermissionDenied,
+        "only coordinators say on whose behalf a call is",
+        "",
+    )
+}
+
+fn not_good(hint: &str) -> TurnedAway {
+    TurnedAway::new(Denied::Token, Code::Unauthenticated, NOT_GOOD, hint)
+}
+
+/// The clock that decides whether a token has expired. The state's clock stands still without new entries, so this
+/// machine's wall clock counts, too. It does not count while a person has to confirm the clock.
+fn expiry_clock(state: &State, wall: jiff::Timestamp) -> Time {
+    if state.marks().clock_is_doubted() {
+        state.now()
+    } else {
+        state.now().max(wall.into())
+    }
+}
+
+/// The role of a token with the right secret, or what is wrong with the token.
+fn good(row: &Token, now: Time) -> Result<String, &'static str> {
+    let TokenUse::Api { role } = &row.used_for else {
+        return Err("it is a join token, which only lets machines join");
+    };
+    if row.revoked {
+        return Err("it was revoked; ask an administrator for another one");
+    }
+    if !row.is_good(now) {
+        return Err("it has expired; ask an administrator for another one");
+    }
+    Ok(role.clone())
+}
+
+/// The one header that a token is looked for in.
+fn only_authorization(headers: &HeaderMap) -> HeaderMap {
+    let mut only = HeaderMap::new();
+    if let Some(value) = headers.get(http::header::AUTHORIZATION) {
+        only.insert(http::header::AUTHORIZATION, value.clone());
+    }
+    only
+}

@@ -1,0 +1,211 @@
+//! What all handlers use: the node, the known workers, clocks and secrets.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures::stream::BoxStream;
+use tonic::{Request, Response, Status};
+use tresor_vocabulary::ids::VaultId;
+
+use super::caller::Caller;
+use super::kinds::Kind;
+use super::lent::LentKeys;
+use super::looks::Looks;
+use super::refused::{Answer, Refused};
+use super::traces::Traces;
+use crate::clocks::Clock;
+use crate::lead::plans::Plans;
+use crate::lead::presence::Presence;
+use crate::node::Handle;
+use crate::security::{ClusterKey, Purpose};
+use crate::state::command::Command;
+use crate::state::entry::{IdempotencyKey, Time};
+use crate::state::{State, Subject};
+use crate::view::fields;
+use crate::view::status::Census;
+
+/// An answer of many messages.
+pub(crate) type Pieces<T> = BoxStream<'static, Result<T, Status>>;
+
+/// What handlers stand on. Cheap to clone.
+#[derive(Clone)]
+pub struct Services {
+    pub handle: Handle,
+    /// What the leader knows of workers. Never locked while the state is being read: another task may do it the other way round.
+    pub presence: Arc<Mutex<Presence>>,
+    pub clock: Arc<dyn Clock>,
+    pub key: Arc<ClusterKey>,
+    /// The time zone of policies that name none, by its IANA name.
+    pub zone: Arc<str>,
+    plans: Arc<Mutex<Plans>>,
+    /// Held from the choice of a job for a worker until the log has the lease. Otherwise a thousand workers that wake
+    /// at once would all get the same job. Also held while a job with a limit is queued, until the log has both.
+    pub(crate) turn: Arc<tokio::sync::Mutex<()>>,
+    /// Of jobs that were asked for here.
+    pub(crate) traces: Arc<Traces>,
+    /// Disks that workers are asked to look at.
+    pub(crate) looks: Arc<Looks>,
+    /// Keys that commands lend to the node of their home.
+    pub(crate) lent: Arc<LentKeys>,
+    /// The newest look at all items. Locked while one is made.
+    pub(crate) census: Arc<tokio::sync::Mutex<Option<Arc<Census>>>>,
+}
+
+/// The id of the thing that a change was about. The caller's key may have been that of another change, about a thing of another kind.
+macro_rules! changed {
+    ($kind:ident, $about:expr) => {
+        match $about {
+            $crate::state::Subject::$kind(id) => Ok(id),
+            _ => Err($crate::rpc::refused::Refused::OtherChange),
+        }
+    };
+}
+pub(crate) use changed;
+
+impl Services {
+    pub fn new(
+        handle: Handle,
+        presence: Arc<Mutex<Presence>>,
+        clock: Arc<dyn Clock>,
+        key: Arc<ClusterKey>,
+        zone: &str,
+    ) -> Self {
+        Self {
+            handle,
+            lent: Arc::new(LentKeys::new(Arc::clone(&presence))),
+            presence,
+            clock,
+            key,
+            zone: zone.into(),
+            plans: Arc::default(),
+            turn: Arc::default(),
+            traces: Arc::default(),
+            looks: Arc::default(),
+            census: Arc::default(),
+        }
+    }
+
+    /// The cluster's clock as it is about now.
+    pub fn now(&self, state: &State) -> Time {
+        self.clock.now(state)
+    }
+
+    /// What is known of workers, to be read or changed in place.
+    pub fn known(&self) -> MutexGuard<'_, Presence> {
+        self.presence.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A copy of what is known about workers. It is small, because it has only workers and running jobs.
+    pub fn presence(&self) -> Presence {
+        self.known().clone()
+    }
+
+    pub fn answer<T>(&self, answer: Answer<T>) -> Result<Response<T>, Status> {
+        answer.map(Response::new).map_err(|refused| self.status(&refused))
+    }
+
+    /// The status that refuses a call, with the leader's address as the state knows it.
+    pub fn status(&self, refused: &Refused) -> Status {
+        self.handle.read(|state| {
+            let leader = refused.leader().and_then(|leader| state.members().get(&leader));
+            refused.status(leader.map_or("", |leader| &leader.address))
+        })
+    }
+
+    /// The platform's key of a vault, as the log has it. The copy in a message is dropped with that, and not wiped: the wire's buffers are not ours.
+    pub(crate) fn logged_key(&self, vault: VaultId, wrapped: &[u8]) -> Answer<bytes::Bytes> {
+        if wrapped.is_empty() {
+            return Err(Refused::Busy("nobody lends the key of the vault now"));
+        }
+        let secret = self.key.unwrap_from_log(Purpose::VaultKey(vault), wrapped);
+        let secret = secret.map_err(Refused::secrets(format!("open the key of vault {vault}")))?;
+        Ok(bytes::Bytes::copy_from_slice(&secret))
+    }
+
+    /// Looks at the state and its policies, which are ready to be asked: shortly, since others wait for them.
+    pub(crate) fn with_plans<T>(&self, look: impl FnOnce(&State, &Plans) -> T) -> T {
+        // A plan is made completely or not at all.
+        let mut plans = self.plans.lock().unwrap_or_else(PoisonError::into_inner);
+        self.handle.read(|state| {
+            plans.refresh(state);
+            look(state, &plans)
+        })
+    }
+
+    pub fn plans(&self) -> Plans {
+        self.with_plans(|_, plans| plans.clone())
+    }
+
+    /// Looks at the state, once it is as new as the question.
+    pub async fn look<T>(&self, look: impl FnOnce(&State) -> Answer<T>) -> Answer<T> {
+        self.handle.barrier().await?;
+        self.handle.read(look)
+    }
+
+    /// Looks at all of the state, once it is as new as the question, on a thread that may take its time.
+    pub(crate) async fn look_long<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Self, &State) -> T + Send + 'static,
+    ) -> Answer<T> {
+        self.handle.barrier().await?;
+        let services = self.clone();
+        tokio::task::spawn_blocking(move || services.handle.read(|state| look(&services, state)))
+            .await
+            .map_err(|_| Refused::Bug("a look at the state panicked"))
+    }
+
+    /// Makes a change only once for its key. `build` finds out what the request means, and returns the command. It is not called if the change
+    /// was made already, because names may mean something else by now. Returns the subject of the change, from now or from the first time.
+    pub(crate) async fn change(
+        &self,
+        caller: &Caller,
+        kind: Kind,
+        key: &[u8],
+        build: impl FnOnce(&State) -> Answer<Command>,
+    ) -> Answer<Subject> {
+        let key = fields::key(key)?;
+        self.handle.barrier().await?;
+        let command = self.handle.read(|state| match made_before(state, kind, &key) {
+            Some(made) => Ok::<_, Refused>(Err(made)),
+            None => build(state).map(Ok),
+        })?;
+        let command = match command {
+            Ok(command) => command,
+            Err(made) => return Ok(made),
+        };
+        if command.kind() != kind as u8 {
+            return Err(Refused::Bug(
+                "a change is of another kind than its answer is looked for under",
+            ));
+        }
+        self.handle.change(caller.actor.clone(), Some(key), command).await?;
+        // If two changes with the same key come at once, the second one gets the answer of the first.
+        let made = self.handle.read(|state| {
+            made_before(state, kind, &key).ok_or(Refused::Bug("an answer that was just given is not remembered"))
+        })?;
+        if let (Kind::Enqueue, Subject::Job(job)) = (kind, made) {
+            // The worker's first lease needs a log entry, which comes after this.
+            self.traces.note(job);
+        }
+        Ok(made)
+    }
+}
+
+/// The subject of a change that was made under this key already. Only successful changes are remembered, and refused ones are checked again.
+pub(crate) fn made_before(state: &State, kind: Kind, key: &IdempotencyKey) -> Option<Subject> {
+    Some(state.answer(key, kind as u8)?.about)
+}
+
+/// As which of these kinds a change was made under this key already. The request is not read again then, because its names may mean something else by now.
+pub(crate) fn kind_before(state: &State, kinds: &[Kind], key: &IdempotencyKey) -> Option<Kind> {
+    let mut kinds = kinds.iter().copied();
+    kinds.find(|kind| made_before(state, *kind, key).is_some())
+}
+
+/// The caller and the message of a request. Without a known caller, nobody has checked whether they may.
+pub(crate) fn opened<T>(request: Request<T>) -> Result<(Caller, T), Status> {
+    let (_, extensions, message) = request.into_parts();
+    match extensions.get::<Caller>() {
+        Some(caller) => Ok((caller.clone(), message)),
+        None => Err(Refused::Bug("a request came without its caller").status("")),
+    }
+}

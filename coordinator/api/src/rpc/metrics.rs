@@ -1,0 +1,312 @@
+//! Metrics of a coordinator for Prometheus: its requests and its state. The leader also shows how everything in the
+//! cluster stands. `docs/metrics.md` explains them, and a test compares that page with this code.
+//!
+//! Labels are words of this program, methods in the table of permissions, and names of vaults, policies, workers and coordinators. There may be
+//! hundreds of these names, and only a limited number has series. Items have series only if somebody asks for them, and then also a limited number.
+//!
+//! Read `fleet` (counted in steps between scrapes), `ended` (jobs), `now` (read at a scrape), then `watching`.
+
+mod ended;
+mod fleet;
+mod now;
+mod page;
+pub(super) mod process;
+mod stores;
+mod watching;
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
+use tonic::Code;
+use tresor_proto::tls::SharedIdentity;
+
+use crate::lead::presence::Presence;
+use crate::node::handle::Standing;
+use crate::state::State;
+use crate::state::entry::Time;
+use ended::Ended;
+use fleet::Fleet;
+use page::{Page, encode, float, registered, seconds};
+
+pub(crate) use watching::Watching;
+
+#[derive(Debug)]
+pub struct Metrics {
+    registry: Registry,
+    requests: IntCounterVec,
+    denied: IntCounterVec,
+    forwarded: IntCounter,
+    leader_changes: IntCounter,
+    ended: Mutex<Ended>,
+    shows_items: bool,
+    fleet: Mutex<Option<Arc<Fleet>>>,
+    room: Mutex<Option<Room>>,
+}
+
+/// What the folder of a coordinator takes and what is left, bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Room {
+    pub(crate) free: u64,
+    pub(crate) size: u64,
+    pub(crate) used: u64,
+}
+
+/// What a coordinator is, beside its numbers.
+#[derive(Debug, Clone)]
+pub struct Around {
+    pub identity: SharedIdentity,
+    /// Its folder; none: it is not looked at.
+    pub folder: Option<PathBuf>,
+}
+
+pub struct Seen<'s> {
+    pub standing: &'s Standing,
+    pub(crate) is_leader: bool,
+    pub(crate) has_leader: bool,
+    pub presence: &'s Presence,
+    pub now: Time,
+    pub(crate) now_ms: u64,
+    pub around: &'s Around,
+}
+
+/// Why a call was turned away before any service saw it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Denied {
+    Method,
+    Nothing,
+    Token,
+    Certificate,
+    /// Too many failures from there.
+    Guesses,
+    /// Who calls is known and may not.
+    Role,
+}
+
+impl Denied {
+    const ALL: [Self; 6] = [
+        Self::Method,
+        Self::Nothing,
+        Self::Token,
+        Self::Certificate,
+        Self::Guesses,
+        Self::Role,
+    ];
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Method => "method",
+            Self::Nothing => "nothing_shown",
+            Self::Token => "token",
+            Self::Certificate => "certificate",
+            Self::Guesses => "guesses",
+            Self::Role => "role",
+        }
+    }
+}
+
+fn code_name(code: Code) -> &'static str {
+    match code {
+        Code::Ok => "ok",
+        Code::Cancelled => "cancelled",
+        Code::Unknown => "unknown",
+        Code::InvalidArgument => "invalid_argument",
+        Code::DeadlineExceeded => "deadline_exceeded",
+        Code::NotFound => "not_found",
+        Code::AlreadyExists => "already_exists",
+        Code::PermissionDenied => "permission_denied",
+        Code::ResourceExhausted => "resource_exhausted",
+        Code::FailedPrecondition => "failed_precondition",
+        Code::Aborted => "aborted",
+        Code::OutOfRange => "out_of_range",
+        Code::Unimplemented => "unimplemented",
+        Code::Internal => "internal",
+        Code::Unavailable => "unavailable",
+        Code::DataLoss => "data_loss",
+        Code::Unauthenticated => "unauthenticated",
+    }
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Metrics {
+    pub fn new() -> Self {
+        let registry = Registry::new();
+        let counts = |name: &str, help: &str, labels: &[&str]| {
+            let options = Opts::new(format!("tresor_coordinator_{name}"), help);
+            registered(&registry, IntCounterVec::new(options, labels))
+        };
+        let count =
+            |name: &str, help: &str| registered(&registry, IntCounter::new(format!("tresor_coordinator_{name}"), help));
+        let denied = counts(
+            "requests_denied_total",
+            "Calls that were refused before a service saw them, by reason.",
+            &["reason"],
+        );
+        // Show it before the first one. If a series begins with 1, nobody sees that it rose.
+        for why in Denied::ALL {
+            denied.with_label_values(&[why.as_str()]).inc_by(0);
+        }
+        Self {
+            requests: counts(
+                "requests_total",
+                "Answered calls, by service, method and code. A stream counts by its beginning.",
+                &["service", "method", "code"],
+            ),
+            denied,
+            forwarded: count(
+                "requests_forwarded_total",
+                "Calls that this coordinator forwarded to the leader.",
+            ),
+            leader_changes: count(
+                "leader_changes_total",
+                "Elections of a new leader that this coordinator has seen.",
+            ),
+            ended: Mutex::new(Ended::new(&registry)),
+            shows_items: false,
+            fleet: Mutex::default(),
+            room: Mutex::default(),
+            registry,
+        }
+    }
+
+    /// Shows items by themselves, too: at most [`fleet::ITEM_SERIES_MAX`].
+    #[must_use]
+    pub fn with_items(mut self, shows_items: bool) -> Self {
+        self.shows_items = shows_items;
+        self
+    }
+
+    /// Counts an answer. `path` is that of a row.
+    pub fn request(&self, path: &'static str, code: Code) {
+        let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or(("", ""));
+        let service = service.rsplit('.').next().unwrap_or(service);
+        self.requests
+            .with_label_values(&[service, method, code_name(code)])
+            .inc();
+    }
+
+    pub(crate) fn denied(&self, why: Denied) {
+        self.denied.with_label_values(&[why.as_str()]).inc();
+    }
+
+    pub(crate) fn forwarded(&self) {
+        self.forwarded.inc();
+    }
+
+    /// How all items stand; none: this coordinator does not lead, and does not know.
+    pub(crate) fn note_fleet(&self, fleet: Option<Fleet>) {
+        *locked(&self.fleet) = fleet.map(Arc::new);
+    }
+
+    /// All of them, in Prometheus' text format (version 0.0.4).
+    pub fn text(&self, state: &State, seen: &Seen<'_>) -> String {
+        let page = Page::default();
+        now::show_raft(&page, seen.standing, seen.is_leader, seen.has_leader);
+        now::show_state(&page, state);
+        if seen.is_leader {
+            now::show_members(&page, state, seen.standing);
+            now::show_workers(&page, state, seen.presence, seen.now_ms);
+            now::show_machines(&page, state, seen.presence, seen.now_ms);
+            now::show_vaults(&page, state, seen.presence, seen.now);
+            now::show_channels(&page, state, seen.now);
+            let fleet = locked(&self.fleet).clone();
+            if let Some(fleet) = fleet {
+                fleet.show(&page, seen.now);
+            }
+        }
+        self.show_around(&page, seen.around);
+        encode(&self.registry) + &page.text()
+    }
+
+    fn show_around(&self, page: &Page, around: &Around) {
+        let identity = around.identity.current();
+        let ends = |seconds_since: i64| seconds(seconds_since.saturating_mul(1000));
+        page.gauge(
+            "tresor_coordinator_certificate_end_timestamp_seconds",
+            "When this coordinator's certificate ends.",
+            ends(identity.validity().not_after),
+        );
+        page.gauge(
+            "tresor_coordinator_authority_end_timestamp_seconds",
+            "When the certificate of the cluster's authority ends.",
+            ends(identity.ca().validity().not_after),
+        );
+        let Some(room) = *locked(&self.room) else { return };
+        page.gauge(
+            "tresor_coordinator_disk_free_bytes",
+            "Free space on the file system of the coordinator's folder.",
+            float(room.free),
+        );
+        page.gauge(
+            "tresor_coordinator_disk_size_bytes",
+            "Size of the file system of the coordinator's folder.",
+            float(room.size),
+        );
+        page.gauge(
+            "tresor_coordinator_store_bytes",
+            "Size of the files of the coordinator's log and state.",
+            float(room.used),
+        );
+    }
+
+    #[cfg(test)]
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.registry
+    }
+}
+
+fn locked<T>(place: &Mutex<T>) -> MutexGuard<'_, T> {
+    place.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_counted_under_its_service_method_and_code() {
+        let metrics = Metrics::new();
+        metrics.request("/tresor.v1.Admin/WhoAmI", Code::Ok);
+        metrics.request("/tresor.v1.Admin/WhoAmI", Code::Ok);
+        metrics.request("/tresor.v1.Join/Join", Code::Unauthenticated);
+        metrics.denied(Denied::Guesses);
+        let text = encode(&metrics.registry);
+        for line in [
+            r#"tresor_coordinator_requests_total{code="ok",method="WhoAmI",service="Admin"} 2"#,
+            r#"tresor_coordinator_requests_total{code="unauthenticated",method="Join",service="Join"} 1"#,
+            r#"tresor_coordinator_requests_denied_total{reason="guesses"} 1"#,
+            "# TYPE tresor_coordinator_leader_changes_total counter",
+        ] {
+            assert!(text.contains(line), "{line}\nis not in\n{text}");
+        }
+    }
+
+    #[test]
+    fn what_raft_and_the_state_have_is_shown() {
+        let standing = Standing {
+            term: 3,
+            commit: 17,
+            applied: 16,
+            ..Standing::default()
+        };
+        let page = Page::default();
+        now::show_raft(&page, &standing, true, true);
+        now::show_state(&page, &State::default());
+        let text = page.text();
+        for line in [
+            "tresor_coordinator_term 3",
+            "tresor_coordinator_commit_index 17",
+            "tresor_coordinator_applied_index 16",
+            "tresor_coordinator_is_leader 1",
+            r#"tresor_coordinator_jobs{state="queued"} 0"#,
+            "tresor_coordinator_points 0",
+        ] {
+            assert!(text.contains(line), "{line}\nis not in\n{text}");
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Serves everything on a coordinator's listeners: over TLS, on the socket of an embedded node, and the pages for monitoring.
+//!
+//! All gRPC calls pass one gate, which knows the caller before a service does (see `gate`). Stopping takes a limited
+//! time: waiting calls end, running answers have a few seconds, and then connections are cut.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tresor_proto::tls::inside::InsideIncoming;
+use tresor_proto::tls::local::LocalIncoming;
+use tresor_proto::tls::verify::VerifyError;
+use tresor_proto::tls::{Acceptor, Connection, SharedIdentity, http2};
+use tresor_proto::v1::admin_server::AdminServer;
+use tresor_proto::v1::agent_server::AgentServer;
+use tresor_proto::v1::join_server::JoinServer;
+use tresor_proto::v1::peer_server::{Peer, PeerServer};
+
+use super::admin::AdminService;
+use super::agent::{AgentService, KeysHere};
+use super::auth::Removed;
+use super::connection::Cuttable;
+use super::context::Services;
+use super::gate::{Gate, GateLayer};
+use super::http::{self, Watched};
+use super::join::JoinService;
+use super::metrics::{Around, Metrics, Watching};
+use super::reflection;
+use crate::node::Handle;
+use crate::security::ClusterKey;
+
+/// Largest message of a person or a program: an item with 128 disks has 600 KB.
+const ADMIN_BYTES_MAX: usize = 4 << 20;
+/// Largest message of a worker: ten thousand points of a vault that is taken over, or a hundred thousand that are harmed.
+const AGENT_BYTES_MAX: usize = 8 << 20;
+/// Largest message of a node that joins: a token, a request for a certificate, two names.
+const JOIN_BYTES_MAX: usize = 64 << 10;
+/// Largest message of another coordinator: a piece of a snapshot has 3 MiB at most, a message of Raft 2 MiB.
+const PEER_BYTES_MAX: usize = 4 << 20;
+/// Largest answer: a page of a list, and one more row.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// How long answers that are under way have when the server stops.
+const GRACE: Duration = Duration::from_secs(3);
+/// How long connections have to notice that they are cut.
+const CUT: Duration = Duration::from_secs(1);
+
+/// Where a coordinator listens. One without a network is embedded.
+#[derive(Debug, Default)]
+pub struct Listeners {
+    /// For other coordinators, workers, people and programs, over TLS.
+    pub network: Option<TcpListener>,
+    /// For other commands of the user whose node this is.
+    pub local: Option<LocalIncoming>,
+    /// For this process itself, where it is an embedded node.
+    pub inside: Option<InsideIncoming>,
+    /// For machines that watch.
+    pub http: Option<TcpListener>,
+}
+
+pub struct Served<P> {
+    pub services: Services,
+    pub key: ClusterKey,
+    pub identity: SharedIdentity,
+    /// Keys of vaults beside the log; none: all are in the log.
+    pub keys_here: Option<Arc<dyn KeysHere>>,
+    pub peer: P,
+    pub metrics: Arc<Metrics>,
+    /// Its folder, whose room is shown; none: it is not looked at.
+    pub folder: Option<std::path::PathBuf>,
+    /// Numbers of others in this process, in Prometheus' text format: shown beside ours.
+    pub beside: Option<Arc<dyn Fn() -> String + Send + Sync>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    #[error("prepare TLS")]
+    Tls(#[from] VerifyError),
+    #[error("serve gRPC")]
+    Grpc(#[from] tonic::transport::Error),
+    #[error("serve HTTP")]
+    Http(#[source] io::Error),
+    #[error("a part of the server panicked")]
+    Panicked,
+}
+
+/// Serves until `stop` is cancelled, or a listener fails. Returns within a few seconds of either.
+pub async fn serve<P: Peer>(
+    listeners: Listeners,
+    served: Served<P>,
+    stop: CancellationToken,
+) -> Result<(), ServeError> {
+    let watching = Watching {
+        services: served.services.clone(),
+        metrics: Arc::clone(&served.metrics),
+        around: Around {
+            identity: served.identity.clone(),
+            folder: served.folder.clone(),
+        },
+        beside: served.beside.clone(),
+    };
+    // This ends with `stop`, or when one part of the server ends.
+    let stopping = stop.child_token();
+    let gate = Gate::new(
+        served.services.handle.clone(),
+        served.identity.clone(),
+        Arc::clone(&served.metrics),
+        stopping.clone(),
+    );
+    if listeners.http.is_some() {
+        // Nobody reads its metrics otherwise.
+        tokio::spawn(watching.clone().run(stopping.clone()));
+    }
+    let identity = served.identity.clone();
+    let routes = routes(served, &stopping);
+    let handle = watching.services.handle.clone();
+    run(listeners, &identity, handle, Arc::new(watching), gate, routes, stopping).await
+}
+
+fn routes<P: Peer>(served: Served<P>, stopping: &CancellationToken) -> Routes {
+    let Served {
+        services,
+        key,
+        keys_here,
+        peer,
+        ..
+    } = served;
+    let (reporter, health) = tonic_health::server::health_reporter();
+    tokio::spawn(report_health(reporter, services.handle.clone(), stopping.clone()));
+    let mut agent = AgentService::new(services.clone(), key.clone(), stopping.clone());
+    agent.keys_here = keys_here;
+    let mut routes = Routes::builder();
+    routes
+        .add_service(
+            AdminServer::new(AdminService::new(services.clone()).until(stopping.clone()))
+                .max_decoding_message_size(ADMIN_BYTES_MAX)
+                .max_encoding_message_size(ANSWER_BYTES_MAX),
+        )
+        .add_service(
+            AgentServer::new(agent)
+                .max_decoding_message_size(AGENT_BYTES_MAX)
+                .max_encoding_message_size(ANSWER_BYTES_MAX),
+        )
+        .add_service(
+            JoinServer::new(JoinService::new(services, key))
+                .max_decoding_message_size(JOIN_BYTES_MAX)
+                .max_encoding_message_size(ANSWER_BYTES_MAX),
+        )
+        .add_service(
+            PeerServer::new(peer)
+                .max_decoding_message_size(PEER_BYTES_MAX)
+                .max_encoding_message_size(ANSWER_BYTES_MAX),
+        )
+        .add_service(health.max_decoding_message_size(JOIN_BYTES_MAX))
+        .add_service(reflection::today())
+        .add_service(reflection::draft());
+    routes.routes()
+}
+
+/// Says that this process serves while it knows a leader.
+async fn report_health(reporter: tonic_health::server::HealthReporter, handle: Handle, stopping: CancellationToken) {
+    use tonic_health::ServingStatus::{NotServing, Serving};
+    let mut leadership = handle.leadership();
+    loop {
+        let has_leader = leadership.borrow_and_update().leader.is_some();
+        let is_over = stopping.is_cancelled();
+        let status = if has_leader && !is_over { Serving } else { NotServing };
+        for service in ["", "tresor.v1.Admin", "tresor.v1.Agent", "tresor.v1.Join"] {
+            reporter.set_service_status(service, status).await;
+        }
+        if is_over {
+            return;
+        }
+        tokio::select! {
+            changed = leadership.changed() => if changed.is_err() {
+                // The node's task has ended, so there is nothing to serve.
+                stopping.cancelled().await;
+            },
+            () = stopping.cancelled() => {}
+        }
+    }
+}
+
+pub async fn run(
+    listeners: Listeners,
+    identity: &SharedIdentity,
+    handle: Handle,
+    watched: Arc<dyn Watched>,
+    gate: Gate,
+    routes: Routes,
+    stopping: CancellationToken,
+) -> Result<(), ServeError> {
+    let cut = CancellationToken::new();
+    let gate = GateLayer(Arc::new(gate));
+    let mut parts: JoinSet<Result<(), ServeError>> = JoinSet::new();
+    let mut all: Vec<BoxStream<'static, io::Result<Connection>>> = Vec::new();
+    if let Some(listener) = listeners.network {
+        // A worker that was off for long has an expired certificate. The gate allows it only to renew that.
+        let acceptor = Acceptor::for_renewals(identity, Arc::new(Removed::new(handle)))?;
+        all.push(acceptor.incoming(listener).boxed());
+    }
+    all.extend(listeners.local.map(|listener| listener.boxed()));
+    all.extend(listeners.inside.map(|listener| listener.boxed()));
+    for listener in all {
+        let cut = cut.clone();
+        let incoming = listener.map(move |accepted| accepted.map(|connection| Cuttable::new(connection, cut.clone())));
+        let server = http2::server().layer(gate.clone()).add_routes(routes.clone());
+        let stop = stopping.clone().cancelled_owned();
+        parts.spawn(async move { Ok(server.serve_with_incoming_shutdown(incoming, stop).await?) });
+    }
+    if let Some(listener) = listeners.http {
+        let pages = http::serve(listener, watched, stopping.clone(), cut.clone());
+        parts.spawn(async move { pages.await.map_err(ServeError::Http) });
+    }
+    // No part should end before it is told to. If one does, the others end, too.
+    let first = tokio::select! {
+        ended = parts.join_next() => ended,
+        () = stopping.cancelled() => None,
+    };
+    stopping.cancel();
+    let mut result = first.map_or(Ok(()), ended);
+    if tokio::time::timeout(GRACE, end(&mut parts, &mut result)).await.is_err() {
+        tracing::debug!("connections that are still open are cut");
+        cut.cancel();
+        let _ = tokio::time::timeout(CUT, end(&mut parts, &mut result)).await;
+    }
+    // Connections are separate tasks, and may outlive their listener.
+    cut.cancel();
+    result
+}
+
+/// Waits for all parts; what went wrong first stays.
+async fn end(parts: &mut JoinSet<Result<(), ServeError>>, result: &mut Result<(), ServeError>) {
+    while let Some(part) = parts.join_next().await {
+        let part = ended(part);
+        if result.is_ok() {
+            *result = part;
+        }
+    }
+}
+
+fn ended(part: Result<Result<(), ServeError>, tokio::task::JoinError>) -> Result<(), ServeError> {
+    part.unwrap_or(Err(ServeError::Panicked))
+}

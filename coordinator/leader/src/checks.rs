@@ -1,0 +1,173 @@
+//! Decides when stores are looked at: their claims every few seconds, and the names of their objects every day. Pure.
+//!
+//! The leader keeps in memory when it asked last. So a check that fails is repeated after an hour, and a new leader asks once too early at most.
+
+use std::collections::BTreeMap;
+
+use tresor_proto::v1;
+use tresor_vocabulary::ids::{VaultId, WorkerId};
+use tresor_vocabulary::level::Level;
+
+use super::placement::reaches_store;
+use super::presence::Presence;
+use crate::state::State;
+use crate::state::command::{Command, JobSpec, StoreTask, Work};
+use crate::state::entry::Time;
+use crate::state::rows::VaultState;
+
+const HOUR: i64 = 3600 * 1000;
+const DAY: i64 = 24 * HOUR;
+/// The time between two checks where each command is a node of its own, milliseconds. Nightly backups differ by minutes.
+const NEARLY_DAY: i64 = 20 * HOUR;
+/// The time between two reads of the claims of a vault's only store, milliseconds. Jobs read them too, so this only finds a lost store sooner.
+const ONLY_STORE_MS: u64 = 60 * 1000;
+/// Another worker reads the claims of a store after so many heartbeats without its reader.
+const BEATS_MISSED: u64 = 3;
+
+/// When the leader asked last.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Checks {
+    /// With the entry of the suspicion that gave cause.
+    verifies: BTreeMap<(VaultId, u16), (Time, Option<u64>)>,
+    /// By whom, and when by the monotonic clock.
+    claims: BTreeMap<(VaultId, u16), (WorkerId, u64)>,
+}
+
+/// The verifies that are due in all vaults.
+pub fn due(state: &State, presence: &mut Presence, now: Time) -> Vec<Command> {
+    let vaults = state.vaults().iter();
+    vaults.flat_map(|(id, _)| due_in(state, presence, *id, now)).collect()
+}
+
+/// As [`due`], in one vault.
+pub fn due_in(state: &State, presence: &mut Presence, vault: VaultId, now: Time) -> Vec<Command> {
+    let is_ready = state
+        .vaults()
+        .get(&vault)
+        .is_some_and(|row| matches!(row.state, VaultState::Ready(_)));
+    let mut due = Vec::new();
+    for (number, _) in state.stores_of(vault).into_iter().filter(|_| is_ready) {
+        let suspicion = state
+            .condition(vault, number)
+            .and_then(|known| known.suspicions.first());
+        let cause = suspicion.map(|known| known.at);
+        let is_recent =
+            |(asked, of): &(Time, Option<u64>)| now.since(*asked) < HOUR && (cause.is_none() || cause == *of);
+        if presence.checks.verifies.get(&(vault, number)).is_some_and(is_recent) {
+            continue;
+        }
+        let Some(work) = verify(state, presence, (vault, number), now) else {
+            continue;
+        };
+        presence.checks.verifies.insert((vault, number), (now, cause));
+        let mut open = state.open_jobs().filter_map(|id| state.jobs().get(&id));
+        if !open.any(|job| job.spec.vault == vault && job.spec.work == work) {
+            due.push(Command::Enqueue(JobSpec {
+                // Backups go first, unless they may build on a loss.
+                priority: if suspicion.is_some() { 1 } else { -1 },
+                ..JobSpec::at_once(vault, work, now)
+            }));
+        }
+    }
+    due
+}
+
+/// The verify that a store needs now.
+fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), now: Time) -> Option<Work> {
+    let has_key = !presence.lacks_key(state, vault);
+    let several = state.stores().get(&vault).filter(|row| !row.is_alone());
+    let (looks, added) = match several {
+        Some(row) => {
+            // Copy jobs compare the others.
+            let store = row.stores.get(&number).filter(|store| store.is_present())?;
+            // While no other store counts, the log notes a verify as one of the vault.
+            match row.others(number).next() {
+                Some(_) => (store.looks.clone(), store.added),
+                None => (state.looks(vault), store.added),
+            }
+        }
+        None => (
+            state.looks(vault),
+            state.vaults().get(&vault).filter(|_| has_key)?.added,
+        ),
+    };
+    let of_vault = |point, level: Level| Work::Verify {
+        point,
+        level: level.word().to_owned(),
+    };
+    let suspicion = state
+        .condition(vault, number)
+        .and_then(|known| known.suspicions.first());
+    let point = suspicion
+        .and_then(|known| known.point)
+        .filter(|point| state.points().contains(point));
+    if point.is_some() {
+        return has_key.then(|| of_vault(point, Level::All));
+    }
+    let age = |time: Option<Time>| now.since(time.unwrap_or(added));
+    let pause = if presence.is_of_one_command() { NEARLY_DAY } else { DAY };
+    let is_daily = age(looks.last().map(|look| look.verified.at)) >= pause && state.points_in(vault).all > 0;
+    let read_every = state.read_alone_every(vault);
+    let level = match () {
+        () if several.is_none() && read_every > 0 && age(state.read_whole_at(vault)) >= read_every => Level::All,
+        () if suspicion.is_none() && !is_daily => return None,
+        // Names miss a pack that vanished with its index segment. Where something is missing, recipes tell all.
+        () if has_key && (suspicion.is_some() || looks.iter().any(|look| look.verified.findings > 0)) => Level::Recipes,
+        () => Level::Names,
+    };
+    Some(match several {
+        Some(_) => Work::Store {
+            store: number,
+            task: StoreTask::Verify(level),
+        },
+        None => of_vault(None, level),
+    })
+}
+
+/// The stores whose claims a worker is to read, in the answer to its heartbeat.
+///
+/// ◆ With several stores that is each heartbeat, every 10 s: another site may take the vault over in a store to which no backup writes. One worker stays the reader of
+/// a store, so workers that see it differently do not fill the log.
+pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, now_ms: u64) -> Vec<v1::ClaimCheck> {
+    let reader = state
+        .workers()
+        .get(&worker)
+        .filter(|row| row.facts.jobs && !presence.is_of_one_command());
+    let Some(reader) = reader else { return Vec::new() };
+    let beat_ms = presence.timing().beat_ms;
+    let mut checks = Vec::new();
+    for (id, vault) in state.vaults().iter() {
+        let VaultState::Ready(claim) = vault.state else {
+            continue;
+        };
+        let stores = state.stores_of(*id);
+        let is_alone = stores.len() < 2;
+        for (number, url) in stores {
+            let row = state.stores().get(id).and_then(|row| row.stores.get(&number));
+            if row.is_some_and(|store| store.heard.is_none()) || !reaches_store(reader, url) {
+                continue;
+            }
+            let fault = state.condition(*id, number).and_then(|known| known.fault.as_ref());
+            let failed = presence.unanswered(*id);
+            let (last, at) = presence.checks.claims.entry((*id, number)).or_insert((worker, now_ms));
+            let is_quiet = is_alone && fault.is_none() && failed.is_none_or(|failed| failed <= *at);
+            let pause = if is_quiet { ONLY_STORE_MS } else { beat_ms / 2 };
+            let patience = if *last == worker { 0 } else { BEATS_MISSED * beat_ms };
+            if now_ms.saturating_sub(*at) < pause + patience {
+                continue;
+            }
+            (*last, *at) = (worker, now_ms);
+            checks.push(v1::ClaimCheck {
+                vault: id.0.to_vec().into(),
+                url: url.to_owned(),
+                number: claim.n,
+                cluster: claim.cluster,
+                known: fault.map_or("ours", |(fault, ..)| fault.word()).to_owned(),
+            });
+        }
+    }
+    checks
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,65 @@
+//! What a leader decides by itself: what is due, who does it, what has ended, what expires. Pure functions of the state, of what is known of
+//! workers, and of the time; whoever leads proposes what they return.
+//!
+//! Two leaders that believe to lead at once may both propose the same: the state makes an occurrence a job once, gives a job to one worker, ends
+//! a lease once, and checks every expiry again.
+//!
+//! - [`plans`]: policies ready to be asked;
+//! - [`pass`]: one look at everything: what becomes due, what expires, what upkeep vaults need;
+//! - `placement`: which job a worker gets, and why another does not get it;
+//! - `apart`: what becomes of processes that outlive their workers;
+//! - `limits`: what limits of use say now;
+//! - `shares`: how a limit is divided among the workers that use it;
+//! - `retries`: when a failed attempt is tried again;
+//! - `slots`: who answers for which share of the index;
+//! - `forming`: whether backups wait for that;
+//! - [`sweeps`]: when cycles free the space of vaults, and which jobs they have;
+//! - [`copies`]: what vaults with several stores need;
+//! - `checks`: when the claims and the objects of stores are looked at;
+//! - `hosts`: where items were that jobs will not tell any more;
+//! - [`skills`]: what everybody has to know before the cluster begins with it;
+//! - `rooms`: how full stores are;
+//! - `unfinished`: which disks restores in place have not finished;
+//! - `sightings`: which machines workers see;
+//! - `rules`: which of them are protected by themselves;
+//! - `moments`: how the jobs of a group meet at one moment;
+//! - [`timing`]: how long it waits for workers;
+//! - `presence`: what the leader knows of workers and does not log.
+#![allow(missing_docs, reason = "inner crate")]
+
+pub mod apart;
+pub mod certificates;
+pub mod checks;
+pub mod copies;
+pub(crate) mod forming;
+pub mod hosts;
+pub mod limits;
+pub mod moments;
+pub mod pass;
+pub mod placement;
+pub mod plans;
+pub mod presence;
+pub mod relays;
+pub mod retries;
+pub mod rooms;
+pub mod rules;
+pub mod shares;
+pub mod sightings;
+pub mod skills;
+pub mod slots;
+pub mod sweeps;
+pub mod timing;
+pub mod unfinished;
+
+use tresor_coordinator_schedule as schedule;
+use tresor_coordinator_state as state;
+#[cfg(test)]
+use tresor_coordinator_state::testing;
+
+pub use placement::{VAULT_JOBS_MAX, choose};
+pub use presence::Presence;
+pub use slots::Moves;
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -1,0 +1,244 @@
+//! The limits that count now. Rules are compiled once for each version, and then asked with the time. Pure.
+//!
+//! For each rate of a limit, the lowest value of all rules with open hours counts. If none of them names the rate, the rule without hours counts.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use tresor_vocabulary::ids::{VaultId, WorkerId};
+use tresor_vocabulary::zone;
+
+use crate::schedule::window::OpenHours;
+use crate::schedule::{CalendarError, Windows};
+use crate::state::State;
+use crate::state::command::Work;
+use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
+use crate::state::rows::Worker;
+
+#[derive(Debug, Clone)]
+struct Compiled {
+    /// None: always.
+    hours: Option<(OpenHours, TimeZone)>,
+    rates: LimitRates,
+}
+
+impl Compiled {
+    fn of(rule: &LimitRule) -> Result<Self, CalendarError> {
+        let hours = match rule.windows.as_slice() {
+            [] => None,
+            windows => {
+                let windows: Windows = windows.join("; ").parse()?;
+                Some((OpenHours::new(&windows)?, zone::find(&rule.zone)?))
+            }
+        };
+        Ok(Self {
+            hours,
+            rates: rule.rates,
+        })
+    }
+}
+
+/// Checks that a rule can be followed.
+pub fn check_rule(rule: &LimitRule) -> Result<(), CalendarError> {
+    Compiled::of(rule).map(drop)
+}
+
+/// All limits, ready to be asked.
+#[derive(Debug, Clone, Default)]
+pub struct LimitPlans {
+    of: BTreeMap<LimitSubject, (u64, Vec<Compiled>)>,
+}
+
+impl LimitPlans {
+    pub fn refresh(&mut self, state: &State) {
+        self.of.retain(|subject, _| state.limits().contains(subject));
+        for (subject, limit) in state.limits().iter() {
+            if self
+                .of
+                .get(subject)
+                .is_some_and(|(version, _)| *version == limit.version)
+            {
+                continue;
+            }
+            let compiled = limit.rules.iter().map(|rule| match Compiled::of(rule) {
+                Ok(compiled) => compiled,
+                Err(error) => {
+                    // This was checked when somebody set it. But a newer time zone database may lack the zone. Then the rule counts at all hours.
+                    tracing::error!(%subject, %error, "cannot use the hours of a limit, so the limit always counts");
+                    Compiled {
+                        hours: None,
+                        rates: rule.rates,
+                    }
+                }
+            });
+            self.of.insert(subject.clone(), (limit.version, compiled.collect()));
+        }
+    }
+
+    /// What a limit says now; nothing where there is none.
+    pub fn rates(&self, subject: &LimitSubject, now: Timestamp) -> LimitRates {
+        self.of
+            .get(subject)
+            .map_or_else(LimitRates::default, |(_, rules)| rates_of(rules, now))
+    }
+
+    /// What all of them say now.
+    pub fn all(&self, now: Timestamp) -> impl Iterator<Item = (&LimitSubject, LimitRates)> {
+        self.of
+            .iter()
+            .map(move |(subject, (_, rules))| (subject, rates_of(rules, now)))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.of.is_empty()
+    }
+}
+
+fn rates_of(rules: &[Compiled], now: Timestamp) -> LimitRates {
+    let mut by_hours = LimitRates::default();
+    let mut always = LimitRates::default();
+    for rule in rules {
+        match &rule.hours {
+            None => always = lower(always, rule.rates),
+            Some((hours, zone)) if hours.is_open(zone, now) => by_hours = lower(by_hours, rule.rates),
+            Some(_) => {}
+        }
+    }
+    LimitRates {
+        upload: by_hours.upload.or(always.upload),
+        download: by_hours.download.or(always.download),
+        requests: by_hours.requests.or(always.requests),
+        concurrency: by_hours.concurrency.or(always.concurrency),
+    }
+}
+
+/// The lower of both, one by one.
+pub(crate) fn lower(a: LimitRates, b: LimitRates) -> LimitRates {
+    fn lower<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
+        a.into_iter().chain(b).min()
+    }
+    LimitRates {
+        upload: lower(a.upload, b.upload),
+        download: lower(a.download, b.download),
+        requests: lower(a.requests, b.requests),
+        concurrency: lower(a.concurrency, b.concurrency),
+    }
+}
+
+/// Whether a worker stands on the host that a limit is of: by its own name or its host's.
+pub fn is_host_of(subject: &LimitSubject, worker: &Worker) -> bool {
+    matches!(subject, LimitSubject::Host(name) if *name == worker.name || *name == worker.facts.host)
+}
+
+/// How many jobs run now whose transfers a limit binds, by worker: of a host those that read or write its disks.
+pub fn running(state: &State, subject: &LimitSubject) -> BTreeMap<WorkerId, u64> {
+    let touches_disks = |work: &Work| !work.items().is_empty() || work.restore().is_some();
+    running_of(state, subject, |work| {
+        !matches!(subject, LimitSubject::Host(_)) || touches_disks(work)
+    })
+}
+
+/// How many jobs run now that count to its jobs at a time: of a host all of its workers. What is done apart may take weeks, and does not count.
+pub fn running_at_once(state: &State, subject: &LimitSubject) -> u64 {
+    running_of(state, subject, |work| !work.is_apart()).values().sum()
+}
+
+fn running_of(state: &State, subject: &LimitSubject, counts_work: impl Fn(&Work) -> bool) -> BTreeMap<WorkerId, u64> {
+    let mut counts = BTreeMap::new();
+    for id in state.leases() {
+        let Some(job) = state.jobs().get(&id) else { continue };
+        let Some(attempt) = job.running() else { continue };
+        let is_bound = binds(state, subject, attempt.worker, job.spec.vault) || *subject == LimitSubject::Job(id);
+        if is_bound && counts_work(&job.spec.work) {
+            *counts.entry(attempt.worker).or_insert(0) += 1;
+        }
+    }
+    counts
+}
+
+/// Whether a limit binds all that a worker does in a vault.
+fn binds(state: &State, subject: &LimitSubject, worker: WorkerId, vault: VaultId) -> bool {
+    let row = state.workers().get(&worker);
+    match subject {
+        LimitSubject::Store(_) => state.urls_of(vault).any(|url| subject.has_store(url)),
+        LimitSubject::Host(_) => row.is_some_and(|row| is_host_of(subject, row)),
+        LimitSubject::Worker(of) => *of == worker,
+        LimitSubject::Job(_) => false,
+    }
+}
+
+/// The limit by which a worker may not begin another job in a vault now; none: it may.
+pub fn full(
+    state: &State,
+    limits: &LimitPlans,
+    worker: WorkerId,
+    vault: VaultId,
+    now: Timestamp,
+) -> Option<(LimitSubject, u32)> {
+    let mut all = limits.all(now);
+    all.find_map(|(subject, rates)| {
+        let max = rates.concurrency?;
+        // A job's concurrency limits its requests.
+        let is_full = binds(state, subject, worker, vault) && running_at_once(state, subject) >= u64::from(max);
+        is_full.then(|| (subject.clone(), max))
+    })
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    fn rule(windows: &[&str], upload: Option<u64>, requests: Option<u32>) -> LimitRule {
+        LimitRule {
+            windows: windows.iter().map(|window| (*window).to_owned()).collect(),
+            zone: String::from("Europe/Berlin"),
+            rates: LimitRates {
+                upload,
+                requests,
+                ..LimitRates::default()
+            },
+        }
+    }
+
+    fn at(rules: &[LimitRule], time: &str) -> (Option<u64>, Option<u32>) {
+        let rules: Vec<_> = rules.iter().map(|rule| Compiled::of(rule).unwrap()).collect();
+        let rates = rates_of(&rules, time.parse().unwrap());
+        (rates.upload, rates.requests)
+    }
+
+    #[test]
+    fn a_limit_follows_the_clock_of_its_zone() {
+        let rules = [
+            rule(&[], Some(100), Some(50)),
+            rule(&["mon-fri 08:00-18:00"], Some(20), None),
+            rule(&["fri 12:00-24:00"], Some(10), None),
+        ];
+        // Friday, the 20th of November 2026; Berlin is an hour ahead of UTC.
+        for (time, upload) in [
+            ("2026-11-20T06:59:59Z", 100),
+            ("2026-11-20T07:00:00Z", 20),
+            ("2026-11-20T10:59:59Z", 20),
+            ("2026-11-20T11:00:00Z", 10),
+            ("2026-11-20T17:00:00Z", 10),
+            ("2026-11-20T23:00:00Z", 100),
+        ] {
+            assert_eq!(at(&rules, time), (Some(upload), Some(50)), "{time}");
+        }
+        assert_eq!(
+            at(&rules[1..2], "2026-11-21T10:00:00Z"),
+            (None, None),
+            "nothing is limited at other hours"
+        );
+    }
+
+    #[test]
+    fn a_rule_that_means_nothing_is_refused() {
+        assert!(check_rule(&rule(&["mon 08:00-18:00"], Some(1), None)).is_ok());
+        assert!(check_rule(&rule(&["always"], Some(1), None)).is_err());
+        let mut lost = rule(&["mon 08:00-18:00"], Some(1), None);
+        lost.zone = String::from("Atlantis");
+        assert!(check_rule(&lost).is_err());
+    }
+}

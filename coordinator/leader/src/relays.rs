@@ -1,0 +1,54 @@
+//! Which workers pass objects on. A job that copies to a store needs that where no worker reaches both sides.
+
+use tresor_vocabulary::ids::WorkerId;
+
+use super::placement::reaches_store;
+use super::presence::Presence;
+use crate::state::State;
+use crate::state::command::Work;
+use crate::state::rows::{Job, Worker};
+
+/// Workers that are told of for one store. The job asks another one when one does not answer.
+const RELAYS_MAX: usize = 3;
+
+/// Whether a worker can pass on what a store has.
+fn can_relay(worker: &Worker, url: &str) -> bool {
+    !worker.removed && !worker.facts.serves.is_empty() && reaches_store(worker, url)
+}
+
+/// Whether some worker can pass on what one of these stores has.
+pub(super) fn are_relayed<'u>(state: &State, urls: impl IntoIterator<Item = &'u str>) -> bool {
+    let is_relayed = |url: &str| state.workers().iter().any(|(_, worker)| can_relay(worker, url));
+    urls.into_iter().any(is_relayed)
+}
+
+/// Whether a worker may be asked for objects of a job that sees to a store.
+pub fn may_relay(state: &State, worker: &Worker, job: &Job) -> bool {
+    let is_of_store = matches!(job.spec.work, Work::Store { .. });
+    let row = state.stores().get(&job.spec.vault).filter(|_| is_of_store);
+    row.is_some_and(|row| row.stores.values().any(|store| can_relay(worker, &store.url)))
+}
+
+/// The stores of a job's vault that its worker does not reach, by number, and who passes on what they have. The idlest worker comes first.
+pub fn relays(state: &State, presence: &Presence, of: WorkerId, job: &Job, now_ms: u64) -> Vec<(u16, Vec<WorkerId>)> {
+    let is_of_store = matches!(job.spec.work, Work::Store { .. });
+    let row = state.stores().get(&job.spec.vault).filter(|_| is_of_store);
+    let (Some(worker), Some(row)) = (state.workers().get(&of), row) else {
+        return Vec::new();
+    };
+    let beyond = row
+        .stores
+        .iter()
+        .filter(|(_, store)| !reaches_store(worker, &store.url));
+    let relays = beyond.map(|(number, store)| {
+        let others = state.workers().iter().filter(|(id, worker)| {
+            let is_here = !worker.drained && presence.is_present(state, **id, now_ms);
+            is_here && can_relay(worker, &store.url)
+        });
+        let mut others: Vec<(usize, WorkerId)> = others.map(|(id, _)| (state.leases_of(*id).count(), *id)).collect();
+        others.sort_unstable();
+        others.truncate(RELAYS_MAX);
+        (*number, others.into_iter().map(|(_, id)| id).collect::<Vec<_>>())
+    });
+    relays.filter(|(_, others)| !others.is_empty()).collect()
+}

@@ -1,0 +1,181 @@
+//! Which machines are protected by themselves. Pure.
+//!
+//! The first rule that matches a new machine protects it. A machine that a person has unprotected is not new. Neither is one whose name an item has that was
+//! protected by its files: those are the machine's.
+
+use std::collections::BTreeMap;
+
+use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
+
+use super::presence::Presence;
+use super::sightings::Seen;
+use crate::state::command::{Command, ItemSpec, MachineAt, MachineSpec, RuleSpec};
+use crate::state::entry::Time;
+use crate::state::rows::Worker;
+use crate::state::rules::Rule;
+use crate::state::{ITEMS_MAX, State};
+
+/// Machines that one look protects at most: more follow a second later, and the log is not flooded.
+pub(crate) const PROTECTED_MAX: usize = 100;
+/// Longest name of an item, bytes.
+const NAME_MAX: usize = 255;
+
+/// How a machine that a worker sees stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// Nobody has decided about it.
+    New,
+    /// It is protected.
+    Protected(ItemId),
+    /// A person has unprotected it.
+    Unprotected,
+}
+
+impl Standing {
+    /// Of a machine on a worker.
+    pub fn of(state: &State, machine: MachineId, seen: &Seen, worker: &Worker) -> Self {
+        if let Some(item) = state.protected_machine(machine) {
+            return Self::Protected(item);
+        }
+        let mut is_left = state.declined().contains(&machine);
+        for id in state
+            .items_named(&seen.name)
+            .filter(|id| !state.machines().contains(id))
+        {
+            let Some(item) = state.items().get(&id).filter(|item| is_host(&item.spec.host, worker)) else {
+                continue;
+            };
+            // An item that was found in a vault has no disks, and the machine goes on where it was.
+            match item.spec.disks.is_empty() {
+                true => {}
+                false if item.protected => return Self::Protected(id),
+                false => is_left = true,
+            }
+        }
+        if is_left { Self::Unprotected } else { Self::New }
+    }
+}
+
+/// The machines whose files an item has, as far as workers see them. None of an item that is a machine.
+pub fn machines_of_files(state: &State, presence: &Presence, item: ItemId) -> Vec<MachineId> {
+    if state.machines().contains(&item) {
+        return Vec::new();
+    }
+    let of_item = presence.machines().all().filter(|(machine, at, seen)| {
+        let worker = state.workers().get(at);
+        worker.is_some_and(|worker| Standing::of(state, *machine, seen, worker) == Standing::Protected(item))
+    });
+    of_item.map(|(machine, ..)| machine).collect()
+}
+
+/// Whether a worker is where somebody says: on any host, or on this one.
+fn is_host(host: &str, worker: &Worker) -> bool {
+    host.is_empty() || host == worker.name || host == worker.facts.host
+}
+
+/// The first rule that matches a machine. `rules` are in their order.
+pub fn matching<'r>(rules: &[(&'r str, &'r Rule)], seen: &Seen, worker: &Worker) -> Option<(&'r str, &'r RuleSpec)> {
+    let matches = |rule: &RuleSpec| {
+        let mut wanted = rule.metadata.iter();
+        is_host(&rule.host, worker)
+            && wanted.all(|(key, value)| seen.metadata.get(key) == Some(value))
+            && fits(&rule.pattern, &seen.name)
+    };
+    let found = rules.iter().find(|(_, rule)| matches(&rule.spec));
+    found.map(|(name, rule)| (*name, &rule.spec))
+}
+
+/// Whether a name fits a pattern, in which `*` stands for any characters and `?` for one.
+pub fn fits(pattern: &str, name: &str) -> bool {
+    let (pattern, name): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
+    let (mut at, mut read) = (0, 0);
+    // The newest `*`, and up to where it stands for the name: it takes one character more whenever the rest does not fit.
+    let mut star: Option<(usize, usize)> = None;
+    while read < name.len() {
+        match pattern.get(at) {
+            Some('*') => {
+                star = Some((at, read));
+                at += 1;
+            }
+            Some(c) if *c == '?' || *c == name[read] => {
+                at += 1;
+                read += 1;
+            }
+            _ => {
+                let Some((from, taken)) = star else {
+                    return false;
+                };
+                star = Some((from, taken + 1));
+                (at, read) = (from + 1, taken + 1);
+            }
+        }
+    }
+    pattern[at..].iter().all(|c| *c == '*')
+}
+
+/// New machines that rules protect now.
+pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
+    let rules = state.rules_in_order();
+    // What the log would refuse again and again is not asked for.
+    if rules.is_empty() || state.items().len() as u64 >= ITEMS_MAX {
+        return Vec::new();
+    }
+    let due = presence.machines().all().filter_map(|(machine, worker, seen)| {
+        let worker = state.workers().get(&worker)?;
+        if Standing::of(state, machine, seen, worker) != Standing::New {
+            return None;
+        }
+        let (_, rule) = matching(&rules, seen, worker)?;
+        Some(Command::ProtectMachine {
+            item: item_id(machine, rule.vault, now),
+            spec: ItemSpec {
+                name: free_name(state, &seen.name, machine, rule.vault),
+                vault: rule.vault,
+                policy: Some(rule.policy),
+                host: String::new(),
+                worker_labels: BTreeMap::new(),
+                labels: BTreeMap::new(),
+                disks: Vec::new(),
+                allow_live: false,
+                allow_backing: false,
+            },
+            machine: MachineSpec::new(MachineAt::Libvirt(machine)),
+            also: true,
+        })
+    });
+    due.take(PROTECTED_MAX).collect()
+}
+
+/// An id that nobody else draws. Of two leaders that both protect a machine the log takes one.
+fn item_id(machine: MachineId, vault: VaultId, now: Time) -> ItemId {
+    let mut hasher = blake3::Hasher::new_derive_key("tresor 2026 item that a rule makes");
+    hasher.update(&machine.0);
+    hasher.update(&vault.0);
+    hasher.update(&now.0.to_le_bytes());
+    ItemId(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// The machine's name. Where another item of the vault has that name, the beginning of the machine's UUID follows, or all of it.
+fn free_name(state: &State, name: &str, machine: MachineId, vault: VaultId) -> String {
+    let is_free = |name: &str| {
+        let mut items = state.items_named(name).filter_map(|id| state.items().get(&id));
+        !items.any(|item| item.protected && item.spec.vault == vault)
+    };
+    if is_free(name) {
+        return name.to_owned();
+    }
+    let uuid = machine.to_string();
+    let with = |digits: &str| {
+        let mut end = name.len().min(NAME_MAX - digits.len() - 1);
+        while !name.is_char_boundary(end) {
+            end -= 1;
+        }
+        format!("{}-{digits}", &name[..end])
+    };
+    let short = with(&uuid[..8]);
+    if is_free(&short) { short } else { with(&uuid) }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -1,0 +1,225 @@
+//! Which machines workers see. The leader alone has it, in memory: the hypervisors are the truth, and tell it again within half a minute.
+//!
+//! Two workers may see one machine: while it moves, and afterwards where its definition stays behind. It is where it runs, and of two places where it seems to
+//! run at the one that was told later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
+
+/// How long a new leader waits until it believes that no worker sees a machine, milliseconds: twice as long as workers take to tell.
+pub const SETTLED_MS: u64 = 60_000;
+
+/// What a machine does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Doing {
+    /// It is off.
+    Off,
+    /// It stands still.
+    Paused,
+    /// It runs.
+    Running,
+}
+
+impl Doing {
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Off, Self::Paused, Self::Running];
+
+    /// Its word in messages.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Paused => "paused",
+            Self::Running => "running",
+        }
+    }
+}
+
+/// A machine as a worker sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Seen {
+    /// Its name there.
+    pub name: String,
+    /// What it does.
+    pub doing: Doing,
+    /// The size of its disks.
+    pub bytes: u64,
+    /// How many there are.
+    pub disks: u32,
+    /// What its definition says about it.
+    pub metadata: BTreeMap<String, String>,
+    /// Items whose bitmaps it has.
+    pub marked_by: BTreeSet<ItemId>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Sighting {
+    seen: Arc<Seen>,
+    /// Counts the reports: a greater one came later.
+    report: u64,
+}
+
+/// All machines that workers see.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Sightings {
+    of: BTreeMap<MachineId, BTreeMap<WorkerId, Sighting>>,
+    by: BTreeMap<WorkerId, BTreeSet<MachineId>>,
+    reports: u64,
+}
+
+impl Sightings {
+    /// Whether no worker has told anything yet.
+    pub fn is_empty(&self) -> bool {
+        self.by.is_empty()
+    }
+
+    /// Whether a worker has told exactly this before.
+    pub fn are(&self, worker: WorkerId, machines: &BTreeMap<MachineId, Seen>) -> bool {
+        let known = self.by.get(&worker);
+        let is_same = |(machine, seen): (&MachineId, &Seen)| {
+            let known = self.of.get(machine).and_then(|of| of.get(&worker));
+            known.is_some_and(|known| *known.seen == *seen)
+        };
+        known.is_some_and(|known| known.len() == machines.len()) && machines.iter().all(is_same)
+    }
+
+    /// Takes what a worker sees now: all of it. What did not change since its last report is as old as it was.
+    pub fn note(&mut self, worker: WorkerId, machines: BTreeMap<MachineId, Seen>) {
+        self.reports += 1;
+        let before = self.by.insert(worker, machines.keys().copied().collect());
+        for gone in before
+            .into_iter()
+            .flatten()
+            .filter(|machine| !machines.contains_key(machine))
+        {
+            self.lose(worker, gone);
+        }
+        for (machine, seen) in machines {
+            let of = self.of.entry(machine).or_default();
+            if of.get(&worker).is_none_or(|known| *known.seen != seen) {
+                let sighting = Sighting {
+                    seen: Arc::new(seen),
+                    report: self.reports,
+                };
+                of.insert(worker, sighting);
+            }
+        }
+    }
+
+    /// Who has told of machines.
+    pub fn workers(&self) -> impl Iterator<Item = WorkerId> + '_ {
+        self.by.keys().copied()
+    }
+
+    /// Forgets all workers but these.
+    pub fn keep(&mut self, is_there: impl Fn(WorkerId) -> bool) {
+        let gone: Vec<WorkerId> = self.by.keys().copied().filter(|worker| !is_there(*worker)).collect();
+        for worker in gone {
+            for machine in self.by.remove(&worker).into_iter().flatten() {
+                self.lose(worker, machine);
+            }
+        }
+    }
+
+    fn lose(&mut self, worker: WorkerId, machine: MachineId) {
+        if let Some(of) = self.of.get_mut(&machine) {
+            of.remove(&worker);
+            if of.is_empty() {
+                self.of.remove(&machine);
+            }
+        }
+    }
+
+    /// The worker that has a machine now, and how it sees it.
+    pub fn place(&self, machine: MachineId) -> Option<(WorkerId, &Seen)> {
+        let places = self.of.get(&machine)?.iter();
+        let (worker, sighting) = places.max_by_key(|(worker, at)| (at.seen.doing, at.report, **worker))?;
+        Some((*worker, &*sighting.seen))
+    }
+
+    /// The machines that a worker has now.
+    pub fn on(&self, worker: WorkerId) -> impl Iterator<Item = MachineId> + '_ {
+        let seen = self.by.get(&worker).into_iter().flatten().copied();
+        seen.filter(move |machine| self.place(*machine).is_some_and(|(at, _)| at == worker))
+    }
+
+    /// Each machine once, where it is now.
+    pub fn all(&self) -> impl Iterator<Item = (MachineId, WorkerId, &Seen)> {
+        self.of.keys().filter_map(|machine| {
+            let (worker, seen) = self.place(*machine)?;
+            Some((*machine, worker, seen))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WEB: MachineId = MachineId([1; 16]);
+    const DB: MachineId = MachineId([2; 16]);
+    const A: WorkerId = WorkerId(1);
+    const B: WorkerId = WorkerId(2);
+
+    fn seen(name: &str, doing: Doing) -> Seen {
+        Seen {
+            name: name.to_owned(),
+            doing,
+            bytes: 1 << 30,
+            disks: 1,
+            metadata: BTreeMap::new(),
+            marked_by: BTreeSet::new(),
+        }
+    }
+
+    fn place(sightings: &Sightings, machine: MachineId) -> Option<WorkerId> {
+        sightings.place(machine).map(|(worker, _)| worker)
+    }
+
+    #[test]
+    fn a_machine_that_moves_is_where_it_runs() {
+        let mut sightings = Sightings::default();
+        let one = |doing| BTreeMap::from([(WEB, seen("web", doing))]);
+        sightings.note(A, one(Doing::Running));
+        sightings.note(B, one(Doing::Paused));
+        assert_eq!(place(&sightings, WEB), Some(A), "it is still on its way");
+        sightings.note(B, one(Doing::Running));
+        assert_eq!(place(&sightings, WEB), Some(B), "the other one has not told yet");
+        sightings.note(A, one(Doing::Off));
+        assert_eq!(place(&sightings, WEB), Some(B));
+        assert_eq!((sightings.on(A).count(), sightings.on(B).count()), (0, 1));
+        assert_eq!(sightings.all().count(), 1);
+        sightings.note(B, BTreeMap::new());
+        assert_eq!(place(&sightings, WEB), Some(A), "it is off, and can be read there");
+    }
+
+    #[test]
+    fn what_is_told_again_is_no_newer_than_it_was() {
+        let mut sightings = Sightings::default();
+        let both = BTreeMap::from([(WEB, seen("web", Doing::Running)), (DB, seen("db", Doing::Running))]);
+        sightings.note(A, both.clone());
+        assert!(sightings.are(A, &both) && !sightings.are(B, &both));
+        sightings.note(B, BTreeMap::from([(WEB, seen("web", Doing::Running))]));
+        let changed = BTreeMap::from([(WEB, seen("web", Doing::Running)), (DB, seen("sql", Doing::Running))]);
+        assert!(!sightings.are(A, &changed));
+        sightings.note(A, changed);
+        assert_eq!(place(&sightings, WEB), Some(B));
+        assert_eq!(place(&sightings, DB), Some(A));
+    }
+
+    #[test]
+    fn a_worker_that_is_gone_sees_nothing() {
+        let mut sightings = Sightings::default();
+        sightings.note(A, BTreeMap::from([(WEB, seen("web", Doing::Running))]));
+        sightings.keep(|worker| worker != A);
+        assert_eq!(place(&sightings, WEB), None);
+        assert_eq!(
+            sightings,
+            Sightings {
+                reports: 1,
+                ..Sightings::default()
+            }
+        );
+    }
+}

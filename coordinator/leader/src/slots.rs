@@ -1,0 +1,384 @@
+//! Decides which worker gets which slots of the index. [`plan`] is pure, and [`Moves`] is what the leader remembers between two plans.
+//!
+//! Slots without an owner are granted at once. If a worker's process restarted, it gets its slots back with all their data. Slots of a dead,
+//! removed or missing worker go to those with the fewest. Slots of a running owner move only to make the numbers equal, after a worker joined
+//! or drains. Such a move costs a rebuild, and sessions that rely on the slot have to ask again. So these moves come in batches
+//! ([`BATCH_SLOTS`], [`BATCH_MS`]). They wait for a limited time ([`WAIT_MS`]) if a session was refused twice because of moved slots.
+//!
+//! A slot belongs to all vaults. A worker that does not reach a vault's store cannot keep its chunks, and everybody
+//! would store them again. So such a worker gets no slots while another one reaches all stores.
+//!
+//! ◆ Once a cycle has begun to free space, a worker that knows no lists of packs gets no slots at all. It would answer with packs that are about to be
+//! deleted. All owners of slots knew lists when the first cycle began ([`super::skills`]). So only a new life of a worker can lack them, and the slots of its
+//! former life answer nobody.
+//!
+//! Two leaders may make the same plan. Each grant names the newest grant that its leader knew, and the log accepts only one of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tresor_vocabulary::ids::{SessionId, WorkerId};
+
+use super::placement::reaches_store;
+use super::presence::Presence;
+use crate::state::command::Command;
+use crate::state::entry::Time;
+use crate::state::rows::{Slot, VaultState, Worker};
+use crate::state::{SLOTS, State};
+
+/// How many slots one planned batch moves at most: a sixteenth of the index. It is rebuilt before the next batch, and
+/// most sessions rely on other slots.
+pub(crate) const BATCH_SLOTS: usize = 256;
+/// The time between two planned batches, in milliseconds. By then the new owners have rebuilt their slots, and refused
+/// sessions have asked again. A second worker has its half after eight batches.
+pub(crate) const BATCH_MS: u64 = 60_000;
+/// The time after a grant before the next one, in milliseconds. Every worker gets the whole map after each grant, which is 80 KiB with a thousand
+/// workers. If all restart together, each of three coordinators sends about 15 MiB in a second. A restarted worker waits two seconds more.
+pub(crate) const GRANT_MS: u64 = 2000;
+/// How long planned moves wait for sessions that were refused twice, in milliseconds. Such a session usually ends within
+/// minutes. Then one batch goes anyway, so that a cluster can drain a worker even if some session is always unlucky.
+pub(crate) const WAIT_MS: u64 = 10 * 60_000;
+/// Refusals of a session after which planned moves wait for it.
+pub(crate) const REFUSALS: u32 = 2;
+/// How long after slots that lack entries were granted again others that do are, milliseconds. A worker that cannot open a vault lacks something of every
+/// session, and making its share anew each time would help nobody.
+pub(crate) const LACKS_MS: u64 = 10 * 60_000;
+/// How long after the last worker joined the first grants of all slots wait, in milliseconds. Workers of a new cluster
+/// come together. If the first one got all slots, they would have to move again.
+pub(crate) const SETTLE_MS: i64 = 5000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stand {
+    /// Heard of lately in its present life: it may get slots.
+    Here,
+    /// Not heard of lately, or not yet by this leader: it keeps what it has.
+    Quiet,
+    /// Not heard of for a lease: what it has goes to others.
+    Dead,
+}
+
+/// A worker that answers for slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Server {
+    pub stand: Stand,
+    /// Whether it is to have none: it drains, or reaches less than others.
+    pub drained: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Owned {
+    pub worker: WorkerId,
+    /// Whether the owner's present life got this slot, and it does not have to start again. Otherwise nobody answers for it properly.
+    pub(crate) is_live: bool,
+}
+
+/// What is to be granted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Slots that nobody answers for.
+    pub at_once: Vec<(u16, WorkerId)>,
+    /// Slots that move from one that answers for them to another one, all that are to.
+    pub moves: Vec<(u16, WorkerId)>,
+}
+
+/// How many slots each of these workers should have, so that the numbers differ by at most one. Workers with the most
+/// slots now get the extra ones. All workers count the same, and weights would belong only here.
+fn shares(loads: &BTreeMap<WorkerId, usize>, slots: usize) -> BTreeMap<WorkerId, usize> {
+    let mut by_load: Vec<(usize, WorkerId)> = loads.iter().map(|(id, load)| (*load, *id)).collect();
+    by_load.sort_unstable_by(|(a_load, a), (b_load, b)| b_load.cmp(a_load).then(a.cmp(b)));
+    let (base, more) = (slots / loads.len().max(1), slots % loads.len().max(1));
+    let share = |(place, (_, id)): (usize, (usize, WorkerId))| (id, base + usize::from(place < more));
+    by_load.into_iter().enumerate().map(share).collect()
+}
+
+/// Raises the lowest loads to a common level by `give` slots in all; nobody above `cap`. How many each gets.
+fn fill(loads: &BTreeMap<WorkerId, usize>, give: usize, cap: usize) -> BTreeMap<WorkerId, usize> {
+    let mut lowest: BTreeSet<(usize, WorkerId)> = loads.iter().map(|(id, load)| (*load, *id)).collect();
+    let mut gets = BTreeMap::new();
+    for _ in 0..give {
+        match lowest.pop_first() {
+            Some((load, id)) if load < cap => {
+                *gets.entry(id).or_insert(0) += 1;
+                lowest.insert((load + 1, id));
+            }
+            _ => break,
+        }
+    }
+    gets
+}
+
+/// Hands slots out in order, each worker its own row of neighbours: so the map has few runs.
+fn hand_out(slots: impl IntoIterator<Item = u16>, gets: BTreeMap<WorkerId, usize>) -> Vec<(u16, WorkerId)> {
+    let owners = gets.into_iter().flat_map(|(id, count)| std::iter::repeat_n(id, count));
+    slots.into_iter().zip(owners).collect()
+}
+
+/// Decides who gets which of the slots `0..count`. `owned` has the slots with an owner, and `servers` the workers that are not removed and serve.
+///
+/// Cost: some steps for each slot and worker.
+pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerId, Server>) -> Plan {
+    // All workers that should share, as far as the leader knows. Only those that are here get slots now.
+    let shares_in = |id: &WorkerId| {
+        let server = servers.get(id);
+        server.is_some_and(|server| server.stand != Stand::Dead && !server.drained)
+    };
+    let is_here = |id: &WorkerId| servers.get(id).is_some_and(|server| server.stand == Stand::Here);
+    let anyone_gets = servers.keys().any(|id| shares_in(id) && is_here(id));
+    let mut loads: BTreeMap<WorkerId, usize> = servers.keys().filter(|id| shares_in(id)).map(|id| (*id, 0)).collect();
+    let mut at_once = Vec::new();
+    let mut orphans = Vec::new();
+    // Slots that a drained worker still answers for, and those of the workers that share.
+    let mut leaving = Vec::new();
+    let mut had: BTreeMap<WorkerId, Vec<u16>> = BTreeMap::new();
+    for slot in 0..count {
+        let Some(owner) = owned.get(&slot) else {
+            orphans.push(slot);
+            continue;
+        };
+        let id = owner.worker;
+        let is_dead = servers.get(&id).is_none_or(|server| server.stand == Stand::Dead);
+        if shares_in(&id) {
+            *loads.entry(id).or_insert(0) += 1;
+            if !owner.is_live && is_here(&id) {
+                at_once.push((slot, id));
+            } else {
+                had.entry(id).or_default().push(slot);
+            }
+        } else if is_dead {
+            orphans.push(slot);
+        } else if owner.is_live {
+            leaving.push(slot);
+        } else if anyone_gets {
+            // A drained worker restarted. Its slots have to move anyway, so move them now, while nobody answers for them.
+            orphans.push(slot);
+        } else if is_here(&id) {
+            at_once.push((slot, id));
+        }
+    }
+    if !anyone_gets {
+        return Plan {
+            at_once,
+            moves: Vec::new(),
+        };
+    }
+    let here: BTreeMap<WorkerId, usize> = loads
+        .iter()
+        .filter(|(id, _)| is_here(id))
+        .map(|(id, load)| (*id, *load))
+        .collect();
+    // A silent worker may be back in a moment, so nobody gets more than an equal share because of it.
+    let cap = usize::from(count).div_ceil(loads.len());
+    let gets = fill(&here, orphans.len(), cap);
+    for (id, more) in &gets {
+        *loads.entry(*id).or_insert(0) += more;
+    }
+    let left = orphans.len() - gets.values().sum::<usize>();
+    at_once.extend(hand_out(orphans, gets));
+    at_once.sort_unstable();
+    let all_shared: usize = loads.values().sum::<usize>() + leaving.len() + left;
+    let shares = shares(&loads, all_shared);
+    let share_of = |id: &WorkerId| shares.get(id).copied().unwrap_or(0);
+    // Take the last ones of a worker that has too many, so that the rest are neighbours.
+    let mut moving = leaving;
+    for (id, slots) in &had {
+        let surplus = loads.get(id).copied().unwrap_or(0).saturating_sub(share_of(id));
+        moving.extend(slots.iter().rev().take(surplus));
+    }
+    moving.sort_unstable();
+    let room = loads.iter().filter(|(id, _)| is_here(id));
+    let room = room
+        .map(|(id, load)| (*id, share_of(id).saturating_sub(*load)))
+        .collect();
+    Plan {
+        at_once,
+        moves: hand_out(moving, room),
+    }
+}
+
+/// What a leader remembers of moves. A new one knows nothing: it gives everybody a full term, and begins with a batch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Moves {
+    /// Since when it looks, by its monotonic clock.
+    since: Option<u64>,
+    /// When anything was granted last.
+    granted_at: Option<u64>,
+    /// When slots that lack entries were granted again last.
+    mended_at: Option<u64>,
+    /// When a planned batch was proposed last.
+    batch_at: Option<u64>,
+    /// Since when a batch waits for sessions.
+    waits_since: Option<u64>,
+    /// Open sessions that were refused because of moved slots, and how often.
+    refused: BTreeMap<SessionId, u32>,
+    /// In tests there may be fewer.
+    count: Option<u16>,
+}
+
+impl Moves {
+    /// Forgets all: another term begins.
+    pub fn begin(&mut self, now_ms: u64) {
+        *self = Self {
+            since: Some(now_ms),
+            count: self.count,
+            ..Self::default()
+        };
+    }
+
+    /// Grants only so many slots, and never says that owners are lacking: simulations want the backups that begin without them, too.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_count(&mut self, count: u16) {
+        self.count = Some(count);
+    }
+
+    /// Notes that a commit of a session was refused because of a slot that moved.
+    pub fn refused(&mut self, session: SessionId) {
+        *self.refused.entry(session).or_insert(0) += 1;
+    }
+
+    fn server(&self, state: &State, presence: &Presence, id: WorkerId, now_ms: u64) -> Option<Server> {
+        let row = state.workers().get(&id)?;
+        let is_old = presence.is_outdated(state, id);
+        if row.removed || row.facts.serves.is_empty() || row.life.is_none() || is_old {
+            return None;
+        }
+        let since = self.since.unwrap_or(now_ms);
+        let heard = presence.heard(id).map_or(since, |heard| heard.at.max(since));
+        let stand = match () {
+            () if presence.is_present(state, id, now_ms) => Stand::Here,
+            () if now_ms.saturating_sub(heard) < presence.timing().lease_ms => Stand::Quiet,
+            () => Stand::Dead,
+        };
+        Some(Server {
+            stand,
+            drained: row.drained,
+        })
+    }
+
+    /// The plan for the present state, without regard to what planned moves wait for.
+    pub fn plan(&self, state: &State, presence: &Presence, now_ms: u64) -> Plan {
+        let ids = state.workers().iter().map(|(id, _)| *id);
+        let mut servers: BTreeMap<WorkerId, Server> = ids
+            .filter_map(|id| Some((id, self.server(state, presence, id, now_ms)?)))
+            .collect();
+        if servers.is_empty() {
+            return Plan::default();
+        }
+        spare_who_reaches_less(state, &mut servers);
+        let lives: BTreeMap<WorkerId, Option<[u8; 16]>> = servers
+            .keys()
+            .map(|id| (*id, state.workers().get(id).and_then(|row| row.life)))
+            .collect();
+        let mends = self.mended_at.is_none_or(|at| now_ms.saturating_sub(at) >= LACKS_MS);
+        let rows = state.slots().iter().map(|(slot, row)| {
+            let owned = Owned {
+                worker: row.worker,
+                // A slot that lacks entries goes back to its owner, and starts empty.
+                is_live: lives.get(&row.worker) == Some(&Some(row.life)) && !(row.lacks && mends),
+            };
+            (*slot, owned)
+        });
+        plan(self.count.unwrap_or(SLOTS), &rows.collect(), &servers)
+    }
+
+    /// Whether some slots have no owner that answers now. That happens in the first seconds of a cluster, and after all
+    /// machines were off. If no worker serves, nothing is missing.
+    pub fn lacks_owners(&self, state: &State, presence: &Presence, now_ms: u64) -> bool {
+        if self.count.is_some() {
+            return false;
+        }
+        let rows = state.workers().iter();
+        let servers: BTreeMap<WorkerId, (Server, Option<[u8; 16]>)> = rows
+            .filter_map(|(id, row)| Some((*id, (self.server(state, presence, *id, now_ms)?, row.life))))
+            .collect();
+        let may_have = |(server, _): &(Server, Option<[u8; 16]>)| server.stand != Stand::Dead && !server.drained;
+        if !servers.values().any(may_have) {
+            return false;
+        }
+        let answers = |slot: &&Slot| {
+            let owner = servers.get(&slot.worker);
+            owner.is_some_and(|(server, life)| server.stand == Stand::Here && *life == Some(slot.life))
+        };
+        state.slots().values().filter(answers).count() < usize::from(SLOTS)
+    }
+
+    /// The grants that are due now.
+    pub fn due(&mut self, state: &State, presence: &Presence, now: Time, now_ms: u64) -> Option<Command> {
+        self.since.get_or_insert(now_ms);
+        self.refused.retain(|session, _| state.sessions().contains(session));
+        if self
+            .granted_at
+            .is_some_and(|at| now_ms.saturating_sub(at) < presence.timing().grant_ms)
+        {
+            return None;
+        }
+        let grants = self.grants(state, presence, now, now_ms)?;
+        self.granted_at = Some(now_ms);
+        let lacks = |slot: &u16| state.slots().get(slot).is_some_and(|row| row.lacks);
+        if grants.iter().any(|(slot, _)| lacks(slot)) {
+            self.mended_at = Some(now_ms);
+        }
+        Some(Command::GrantSlots {
+            seen: state.marks().slot_map,
+            grants,
+        })
+    }
+
+    fn grants(&mut self, state: &State, presence: &Presence, now: Time, now_ms: u64) -> Option<Vec<(u16, WorkerId)>> {
+        if state.slots().is_empty() && is_settling(state, now, presence.timing().settle_ms) {
+            return None;
+        }
+        let plan = self.plan(state, presence, now_ms);
+        if !plan.at_once.is_empty() {
+            return Some(plan.at_once);
+        }
+        if plan.moves.is_empty() {
+            self.waits_since = None;
+            return None;
+        }
+        let is_early = self
+            .batch_at
+            .is_some_and(|at| now_ms.saturating_sub(at) < presence.timing().batch_ms);
+        if is_early {
+            return None;
+        }
+        let since = *self.waits_since.get_or_insert(now_ms);
+        let is_awaited = self.refused.values().any(|count| *count >= REFUSALS);
+        if is_awaited && now_ms.saturating_sub(since) < WAIT_MS {
+            return None;
+        }
+        self.waits_since = None;
+        self.batch_at = Some(now_ms);
+        let mut grants = plan.moves;
+        grants.truncate(BATCH_SLOTS);
+        Some(grants)
+    }
+}
+
+/// Whoever does not reach the stores of all claimed vaults is to have no slots, unless nobody does who may have some.
+fn spare_who_reaches_less(state: &State, servers: &mut BTreeMap<WorkerId, Server>) {
+    let claimed = state.vaults().iter();
+    let claimed = claimed.filter(|(_, vault)| matches!(vault.state, VaultState::Ready(_)));
+    let urls: BTreeSet<Vec<&str>> = claimed.map(|(id, _)| state.urls_of(*id).collect()).collect();
+    // Of several stores one is enough to read what the index needs.
+    let reaches_less = |row: &Worker| !urls.iter().all(|urls| urls.iter().any(|url| reaches_store(row, url)));
+    let less = state.workers().iter().filter(|(_, row)| reaches_less(row));
+    let less: BTreeSet<WorkerId> = less.map(|(id, _)| *id).collect();
+    let may_have = |(id, server): (&WorkerId, &Server)| {
+        let may = !server.drained && server.stand != Stand::Dead;
+        may && !less.contains(id)
+    };
+    if servers.iter().any(may_have) {
+        for (_, server) in servers.iter_mut().filter(|(id, _)| less.contains(*id)) {
+            server.drained = true;
+        }
+    }
+}
+
+/// Whether somebody that may serve has joined just now.
+fn is_settling(state: &State, now: Time, settle_ms: i64) -> bool {
+    let mut present = state.workers().values().filter(|row| !row.removed);
+    present.any(|row| now.since(row.joined) < settle_ms)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -1,0 +1,710 @@
+//! A coordinator without sockets: Raft, the state, the cluster's clock, and what a leader does by itself. The caller drives it.
+//!
+//! It has no clock, network, thread or disk of its own. The caller passes the time ([`Now`]) and what arrives, and sends what the driver returns.
+//! So the task for real clients and the simulations run the same code. Some methods only pass a call on to Raft's core, for the same reason.
+//!
+//! Every question gets exactly one answer, with the question's number. If the driver fails, there are no more answers,
+//! and the remaining requests may have happened or not.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+
+use tresor_vocabulary::ids::MemberId;
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::clock::{Agreement, Clock, STEADY, Stamp, median};
+use super::error::NodeError;
+use super::forms;
+use super::handle::{Applied, Leadership, MemberStanding, Membership, SnapshotCounts, Standing};
+use super::machine::StateMachine;
+use crate::lead::certificates;
+use crate::lead::pass::{self, Cursor};
+use crate::lead::plans::Plans;
+use crate::lead::presence::Presence;
+use crate::lead::rules;
+use crate::lead::skills::Skills;
+use crate::lead::slots::Moves;
+use crate::lead::timing::Timing;
+use crate::lead::{copies, hosts, sweeps};
+use crate::raft::{self, NotRead};
+use crate::raft::{
+    ChangeLost, Config, Core, CoreError, NotChanged, NotProposed, NotTransferred, Outgoing, Refused, SendSnapshot,
+    Ticket,
+};
+use crate::state::State;
+use crate::state::command::Command;
+use crate::state::entry::{Actor, Entry, IdempotencyKey, Time};
+use crate::state::reply::{Refusal, Reply};
+use crate::state::stores::STORES_FORM;
+use crate::state::sweeps::SWEEP_FORM;
+use crate::store::tables::Tables;
+use crate::store::{Store, StoreError};
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;
+
+/// How long a tick is, milliseconds: with [`Config::new`] a leader is missed after one to two seconds.
+pub const TICK_MS: u64 = 100;
+/// How often a leader looks for leases that have ended and backups that are due, milliseconds: half of what an interval of a second would need.
+const UPKEEP_MS: u64 = 500;
+/// How often a leader looks for points that expire, and for catalogues that are behind, milliseconds.
+const EXPIRY_MS: u64 = 1000;
+/// How long a read waits for a leader, ticks.
+const READ_TICKS: u32 = 80;
+/// A member that was not heard of for so many ticks counts as out of reach.
+const SILENT_TICKS: u64 = 20;
+
+/// What time it is, where the driver runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Now {
+    /// A monotonic clock, milliseconds.
+    pub ms: u64,
+    /// The wall clock.
+    pub wall: Time,
+}
+
+/// What a member says of itself with every message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sender {
+    /// Its wall clock minus ours when the message came, milliseconds.
+    pub clock_ms: i64,
+    /// The newest form of entries that it knows.
+    pub form: u16,
+}
+
+/// Something that is asked.
+#[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "most are changes, and each is moved once")]
+pub enum Ask {
+    /// A change.
+    Change {
+        /// For whom.
+        actor: Actor,
+        /// Under which key.
+        key: Option<IdempotencyKey>,
+        /// What.
+        command: Command,
+    },
+    /// To read what is at least as new as the question.
+    Barrier,
+    /// A change of the members.
+    Membership(Membership),
+    /// To give the lead to another one; to whom does not matter if none is named.
+    Transfer(Option<MemberId>),
+}
+
+/// What came of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// A change was applied.
+    Applied(Applied),
+    /// Whatever it was, it is done.
+    Done,
+}
+
+/// Under which number something was asked, and what came of it.
+pub type Answered = (u64, Result<Answer, NodeError>);
+
+/// What is to be done after [`Driver::process`], and what happened.
+pub struct Did<V> {
+    /// Messages to send; they may be lost.
+    pub messages: Vec<Outgoing>,
+    /// Snapshots to send; each is reported with [`Core::report_snapshot`].
+    pub snapshots: Vec<SendSnapshot<V>>,
+    /// Answers.
+    pub answers: Vec<Answered>,
+    /// Who leads, if that changed.
+    pub leadership: Option<Leadership>,
+    /// The members and where they are, if that changed.
+    pub members: Option<Vec<(MemberId, String)>>,
+    /// The state is another object than before.
+    pub restored: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum For {
+    /// Somebody's question, under its number.
+    Asked(u64),
+    /// The leader's own upkeep.
+    Upkeep,
+}
+
+/// What a leader does by itself, beyond what it is asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Upkeep {
+    /// What is due begins, what is old expires, catalogues are put, leases end, slots of the index are granted.
+    #[default]
+    All,
+    /// Leases end and catalogues are put. Space is freed where a command wants it. Nothing else happens: the coordinator stands for one command of a person, who
+    /// asked for nothing more.
+    Own,
+}
+
+/// A coordinator.
+pub struct Driver<T: Tables> {
+    core: Core<StateMachine, T>,
+    presence: Arc<Mutex<Presence>>,
+    upkeep: Upkeep,
+    is_embedded: bool,
+    timing: Timing,
+    plans: Plans,
+    cursor: Cursor,
+    moves: Moves,
+    /// While it is in charge.
+    clock: Option<Clock>,
+    /// Other members' wall clocks minus ours, milliseconds.
+    clocks: BTreeMap<MemberId, i64>,
+    agreement: Agreement,
+    /// Another coordinator has led since this process began, or this one has before: the log's clock ran.
+    has_seen_leader: bool,
+    /// The forms of entries that other members know.
+    forms: BTreeMap<MemberId, u16>,
+    waiting: BTreeMap<Ticket, For>,
+    /// Proposals of the upkeep that wait: no more are made meanwhile, so that nothing is proposed twice by one leader.
+    upkeep_waiting: usize,
+    upkeep_at: u64,
+    expiry_at: u64,
+    answers: Vec<Answered>,
+    reported: Leadership,
+}
+
+impl<T: Tables> Driver<T> {
+    /// Starts a member with what its store has.
+    pub fn open(config: Config, store: Store<T>) -> Result<Self, CoreError> {
+        Ok(Self {
+            core: Core::open(config, store)?,
+            presence: Arc::default(),
+            upkeep: Upkeep::All,
+            is_embedded: false,
+            timing: Timing::default(),
+            plans: Plans::default(),
+            cursor: Cursor::default(),
+            moves: Moves::default(),
+            clock: None,
+            clocks: BTreeMap::new(),
+            agreement: Agreement::default(),
+            has_seen_leader: false,
+            forms: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            upkeep_waiting: 0,
+            upkeep_at: 0,
+            expiry_at: 0,
+            answers: Vec::new(),
+            reported: Leadership::default(),
+        })
+    }
+
+    /// What it does by itself from now on.
+    pub fn set_upkeep(&mut self, upkeep: Upkeep) {
+        self.upkeep = upkeep;
+    }
+
+    /// Says that its one worker is in the same process, always.
+    pub fn set_embedded(&mut self) {
+        self.is_embedded = true;
+    }
+
+    /// How long it waits for workers when it leads.
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.timing = timing;
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_slots(&mut self, count: u16) {
+        self.moves.set_count(count);
+    }
+
+    /// What is known of workers; shared with who serves them.
+    pub fn presence(&self) -> Arc<Mutex<Presence>> {
+        Arc::clone(&self.presence)
+    }
+
+    /// The state, shared. Another object after [`Did::restored`].
+    pub fn state(&self) -> Arc<RwLock<State>> {
+        self.core.machine().shared()
+    }
+
+    /// Who this is.
+    pub fn me(&self) -> MemberId {
+        self.core.id()
+    }
+
+    /// A row as it is on the disk; for those that are nowhere else.
+    pub fn row(&self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.core.store().row(table, key)
+    }
+
+    /// Raft's own view, for tests and metrics.
+    pub fn core(&self) -> &Core<StateMachine, T> {
+        &self.core
+    }
+
+    /// For snapshots, and for what could not be sent: both are Raft's alone.
+    pub fn core_mut(&mut self) -> &mut Core<StateMachine, T> {
+        &mut self.core
+    }
+
+    /// Where the members are.
+    pub fn members(&self) -> Vec<(MemberId, String)> {
+        let membership = self.core.membership();
+        membership
+            .members
+            .iter()
+            .map(|(id, member)| (*id, String::from_utf8_lossy(&member.address).into_owned()))
+            .collect()
+    }
+
+    /// Takes a question. Its answer comes out of [`Self::process`].
+    pub fn ask(&mut self, number: u64, ask: Ask, now: Now) {
+        if matches!(ask, Ask::Barrier) && !holds(Rule::Barrier) {
+            self.answers.push((number, Ok(Answer::Done)));
+            return;
+        }
+        let asked = match ask {
+            Ask::Change { actor, key, command } => self.propose(actor, key, command, now),
+            Ask::Barrier => self.core.read_index(READ_TICKS).map_err(|error| match error {
+                NotRead::Full => NodeError::Busy,
+                NotRead::Stopped { .. } => NodeError::Stopping,
+            }),
+            Ask::Membership(change) => self.change_members(&change),
+            Ask::Transfer(to) => {
+                let answer = self.transfer(to);
+                self.answers.push((number, answer));
+                return;
+            }
+        };
+        match asked {
+            Ok(ticket) => {
+                self.waiting.insert(ticket, For::Asked(number));
+            }
+            Err(error) => self.answers.push((number, Err(error))),
+        }
+    }
+
+    fn propose(
+        &mut self,
+        actor: Actor,
+        key: Option<IdempotencyKey>,
+        command: Command,
+        now: Now,
+    ) -> Result<Ticket, NodeError> {
+        let standing = self.core.standing();
+        if self.clock.is_none() || !standing.in_charge {
+            // A leader that has not applied its predecessors' entries would use an old clock.
+            let leader = standing.leader.filter(|id| *id != self.core.id());
+            return Err(NodeError::NotLeader(leader));
+        }
+        let shared = self.core.machine().shared();
+        let raised = read(&shared).marks().form;
+        let members = self.core.membership().members.keys().copied();
+        let others = members.filter(|member| *member != self.core.id());
+        let raise = forms::before(command.form(), raised, others, &self.forms)
+            .map_err(|behind| NodeError::Refused(too_old(&read(&shared), &behind)))?;
+        let mut clock = self.clock.take().expect("it was looked at above");
+        let stamp = self.stamp(&mut clock, &read(&shared), now);
+        self.clock = Some(clock);
+        let turn = stamp.is_back.then_some(Command::TurnClockBack { to: stamp.now });
+        // Only a single coordinator turns its clock back, so nobody else has to know this form of entries.
+        let newest = turn.as_ref().map_or(0, Command::form).max(*raise.end());
+        for to in *raise.start()..=newest {
+            self.propose_first(stamp.now, Command::RaiseVersion { to })?;
+        }
+        if let Some(turn) = turn {
+            tracing::warn!(now = %stamp.now, "an earlier command's clock was ahead, so the log's clock goes back");
+            self.propose_first(stamp.now, turn)?;
+        }
+        if let Some(step) = stamp.alarm {
+            // The log follows the clock at once only after a start.
+            let has_rested = !self.is_embedded && !self.has_seen_leader && stamp.now == now.wall;
+            if self.is_embedded {
+                tracing::info!(
+                    step_ms = step,
+                    "nothing expires until another command finds the same time"
+                );
+            } else if has_rested {
+                tracing::warn!(
+                    step_ms = step,
+                    "the cluster was off: nothing expires until its clocks have agreed for a day"
+                );
+            } else {
+                tracing::error!(
+                    step_ms = step,
+                    "the wall clock stepped: nothing expires until a person confirms it"
+                );
+            }
+            // The alarm must come before anything that the new time would let expire.
+            self.propose_first(stamp.now, Command::StopExpiry { step })?;
+            if has_rested {
+                self.propose_first(stamp.now, State::rested())?;
+            }
+        }
+        let entry = Entry {
+            now: stamp.now,
+            actor,
+            key,
+            command,
+        };
+        self.core.propose(entry.encode()).map_err(not_proposed)
+    }
+
+    /// Other members that do not know all that this program knows, or have not said so, and what they know.
+    fn behind(&self) -> BTreeMap<MemberId, Skills> {
+        let raised = read(&self.core.machine().shared()).marks().form;
+        let members = self.core.membership().members.keys().copied();
+        let others = members.filter(|member| *member != self.core.id());
+        let skills = others.map(|member| {
+            let form = self.forms.get(&member).copied().unwrap_or(0).max(raised);
+            let skills = Skills {
+                lists: form >= SWEEP_FORM,
+                stores: form >= STORES_FORM,
+            };
+            (member, skills)
+        });
+        skills.filter(|(_, skills)| *skills != Skills::ALL).collect()
+    }
+
+    fn stamp(&self, clock: &mut Clock, state: &State, now: Now) -> Stamp {
+        let stopped = state.marks().clock_is_doubted();
+        if self.is_embedded {
+            return clock.stamp_at_home(now.ms, now.wall, stopped, |wall| state.clock_was_ahead(wall));
+        }
+        let off = median(self.clocks.values().copied().collect());
+        clock.stamp(now.ms, now.wall, off, stopped)
+    }
+
+    /// Proposes what has to be in the log before something else.
+    fn propose_first(&mut self, now: Time, command: Command) -> Result<(), NodeError> {
+        let entry = Entry {
+            now,
+            actor: Actor::Cluster,
+            key: None,
+            command,
+        };
+        let ticket = self.core.propose(entry.encode()).map_err(not_proposed)?;
+        self.waiting.insert(ticket, For::Upkeep);
+        self.upkeep_waiting += 1;
+        Ok(())
+    }
+
+    fn change_members(&mut self, change: &Membership) -> Result<Ticket, NodeError> {
+        let change = match change {
+            Membership::Add { member, address } => raft::Change::Add {
+                id: *member,
+                address: address.clone().into_bytes(),
+            },
+            Membership::Remove { member } => raft::Change::Remove { id: *member },
+        };
+        self.core.propose_membership(&change).map_err(|error| match error {
+            NotChanged::NotProposed(error) => not_proposed(error),
+            NotChanged::HandsOver(to) => NodeError::NotLeader(Some(to)),
+            error => Refusal::held(error.to_string()).into(),
+        })
+    }
+
+    fn transfer(&mut self, to: Option<MemberId>) -> Result<Answer, NodeError> {
+        let done = match to {
+            Some(to) => self.core.transfer_leader(to),
+            None => self.core.hand_over().map(|_| ()),
+        };
+        match done {
+            Ok(()) => Ok(Answer::Done),
+            Err(NotTransferred::NotLeader) => Err(NodeError::NotLeader(self.core.standing().leader)),
+            Err(error) => Err(Refusal::held(error.to_string()).into()),
+        }
+    }
+
+    /// Lets [`TICK_MS`] pass.
+    pub fn tick(&mut self, now: Now) {
+        self.core.tick();
+        if self.clock.is_none() || self.upkeep_waiting > 0 {
+            return;
+        }
+        let upkeep = self.upkeep;
+        let mut commands = Vec::new();
+        if now.ms >= self.upkeep_at {
+            self.upkeep_at = now.ms + UPKEEP_MS;
+            let behind = self.behind();
+            commands.extend(self.look(now, |state, plans, presence, (_, moves), at| {
+                presence.note_behind(behind);
+                let mut commands = pass::expired_leases(state, presence, at, now.ms);
+                commands.extend(pass::removals(state));
+                if upkeep == Upkeep::All {
+                    commands.extend(pass::due_backups(state, plans, at));
+                    commands.extend(pass::due_groups(state, presence, plans, at, now.ms));
+                    commands.extend(moves.due(state, presence, at, now.ms));
+                    commands.extend(crate::lead::checks::due(state, presence, at));
+                    let lacks_owners = moves.lacks_owners(state, presence, now.ms);
+                    presence.note_owners(lacks_owners, now.ms);
+                }
+                commands.extend(copies::due(state, presence, at, now.ms));
+                commands.extend(sweeps::due(state, presence, at, now.ms));
+                commands
+            }));
+        }
+        if now.ms >= self.expiry_at {
+            self.expiry_at = now.ms + EXPIRY_MS;
+            commands.extend(self.look(now, |state, plans, presence, (cursor, _), at| {
+                let mut commands = Vec::new();
+                if upkeep == Upkeep::All {
+                    let expired = pass::expired_points(state, plans, cursor, at);
+                    commands.extend(pass::spare_read(presence, expired));
+                    commands.extend(rules::due(state, presence, at));
+                }
+                commands.extend(pass::catalogues_due(state, presence.lent(), at));
+                commands.extend(certificates::used_certificates(state, presence, at));
+                commands
+            }));
+            commands.extend(self.believes_its_clock(now).then_some(Command::BelieveClock));
+            // A home has one host.
+            if upkeep == Upkeep::All && !self.is_embedded {
+                commands.extend(self.look(now, |state, _, _, _, _| hosts::due(state).into_iter().collect()));
+            }
+        }
+        for command in commands {
+            // What finds no room now is found again next time.
+            match self.propose(Actor::Cluster, None, command, now) {
+                Ok(ticket) => {
+                    self.waiting.insert(ticket, For::Upkeep);
+                    self.upkeep_waiting += 1;
+                }
+                // A coordinator of an earlier version does not know this one.
+                Err(NodeError::Refused(_)) => {}
+                Err(_) => break,
+            }
+        }
+    }
+
+    /// Whether the clock of a cluster that was off is believed by now ([`super::clock`] has the argument). That of a home has rules of its own
+    /// ([`crate::process::clock`]).
+    fn believes_its_clock(&mut self, now: Now) -> bool {
+        let shared = self.core.machine().shared();
+        let state = read(&shared);
+        let clock = self.clock.clone();
+        let Some(mut clock) = clock.filter(|_| !self.is_embedded && state.marks().clock_is_doubted()) else {
+            self.agreement = Agreement::default();
+            return false;
+        };
+        let log = self.stamp(&mut clock, &state, now).now;
+        let off = |clock_ms: i64| now.wall.plus(clock_ms).0.saturating_sub(log.0);
+        let coordinators: Vec<i64> = std::iter::once(0)
+            .chain(self.clocks.values().copied())
+            .map(off)
+            .collect();
+        let workers: Vec<i64> = locked(&self.presence).clocks().map(off).collect();
+        let members = self.core.membership().members.len();
+        let has_lasted = self.agreement.has_lasted(now.ms, &coordinators, workers, members);
+        // Expiry depends on dates. So the catalogue jobs first compare the dates from before this day with the manifests.
+        let day = i64::try_from(STEADY.as_millis()).unwrap_or(i64::MAX);
+        has_lasted && state.has_only_rested() && !state.has_undated_before(log.plus(-day))
+    }
+
+    fn look(
+        &mut self,
+        now: Now,
+        decide: impl FnOnce(&State, &Plans, &mut Presence, (&mut Cursor, &mut Moves), Time) -> Vec<Command>,
+    ) -> Vec<Command> {
+        let shared = self.core.machine().shared();
+        let state = read(&shared);
+        self.plans.refresh(&state);
+        let Some(mut clock) = self.clock.clone() else {
+            return Vec::new();
+        };
+        // This only looks. The clock advances with the next proposal.
+        let at = self.stamp(&mut clock, &state, now).now;
+        let mut presence = locked(&self.presence);
+        let kept = (&mut self.cursor, &mut self.moves);
+        decide(&state, &self.plans, &mut presence, kept, at)
+    }
+
+    /// Takes a message of another member, whose number its certificate proved, and what it says of itself.
+    pub fn receive(&mut self, from: MemberId, message: &[u8], sender: Sender) -> Result<(), Refused> {
+        self.core.receive(from, message)?;
+        self.clocks.insert(from, sender.clock_ms);
+        self.forms.insert(from, sender.form);
+        Ok(())
+    }
+
+    /// Does everything that follows from what was handed over since the last time.
+    pub fn process(&mut self, now: Now) -> Result<Did<T::View>, CoreError> {
+        let output = self.core.process()?;
+        for ticket in output.unclear {
+            self.answer(ticket, Err(NodeError::Unclear));
+        }
+        for applied in output.applied {
+            if let Some(ticket) = applied.ticket {
+                if let Reply::Refused(Refusal::Moved { session, .. }) = &applied.reply {
+                    self.moves.refused(*session);
+                }
+                let answer = Applied {
+                    index: applied.index,
+                    reply: applied.reply,
+                };
+                self.answer(ticket, Ok(Answer::Applied(answer)));
+            }
+        }
+        for (ticket, change) in output.changes {
+            let answer = match change {
+                Ok(_) => Ok(Answer::Done),
+                Err(ChangeLost::Refused) => Err(Refusal::held("the members changed in between: look again").into()),
+                Err(ChangeLost::Unclear) => Err(NodeError::Unclear),
+            };
+            self.answer(ticket, answer);
+        }
+        for (ticket, read) in output.reads {
+            self.answer(ticket, read.map(|_| Answer::Done).map_err(|_| NodeError::NoMajority));
+        }
+        let leadership = self.follow_leadership(now);
+        let members = output.membership.is_some().then(|| self.members());
+        if let Some(members) = &members {
+            self.clocks
+                .retain(|id, _| members.iter().any(|(member, _)| member == id));
+        }
+        Ok(Did {
+            messages: output.messages,
+            snapshots: output.snapshots,
+            answers: std::mem::take(&mut self.answers),
+            leadership,
+            members,
+            restored: output.restored.is_some(),
+        })
+    }
+
+    fn answer(&mut self, ticket: Ticket, answer: Result<Answer, NodeError>) {
+        match self.waiting.remove(&ticket) {
+            Some(For::Asked(number)) => self.answers.push((number, answer)),
+            Some(For::Upkeep) => {
+                self.upkeep_waiting -= 1;
+                if let Ok(Answer::Applied(Applied {
+                    reply: Reply::Refused(refusal),
+                    ..
+                })) = answer
+                {
+                    // Two leaders saw the same, and the log accepted one of them.
+                    tracing::debug!(%refusal, "the state did not need what the leader proposed");
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn follow_leadership(&mut self, now: Now) -> Option<Leadership> {
+        let standing = self.core.standing();
+        if standing.in_charge && self.clock.is_none() {
+            let (last, applied) = {
+                let shared = self.core.machine().shared();
+                let state = read(&shared);
+                (state.now(), state.marks().applied)
+            };
+            self.clock = Some(Clock::new(last, now.ms));
+            self.agreement = Agreement::default();
+            // This leader does not know what the one before knew about workers, so leases get their full length.
+            *locked(&self.presence) = match self.upkeep {
+                Upkeep::Own => Presence::of_one_command(),
+                Upkeep::All if self.is_embedded => Presence::of_one_process(),
+                Upkeep::All => Presence::of_new_leader(now.ms, applied, self.timing),
+            };
+            self.moves.begin(now.ms);
+            // Do this before anybody asks for work. Owners of slots have not reported yet, and perhaps all machines were just switched on.
+            let shared = self.core.machine().shared();
+            let state = read(&shared);
+            let mut presence = locked(&self.presence);
+            let lacks_owners = self.moves.lacks_owners(&state, &presence, now.ms);
+            presence.note_owners(lacks_owners, now.ms);
+            drop(presence);
+            self.upkeep_at = now.ms;
+            self.expiry_at = now.ms + EXPIRY_MS;
+        }
+        if !standing.in_charge {
+            let has_led = self.clock.take().is_some();
+            self.has_seen_leader |= has_led || standing.leader.is_some_and(|leader| leader != self.core.id());
+        }
+        let leadership = Leadership {
+            leader: standing.leader,
+            is_me: standing.in_charge,
+            term: standing.term,
+        };
+        (leadership != self.reported).then(|| {
+            self.reported = leadership;
+            leadership
+        })
+    }
+
+    /// How this member stands.
+    pub fn standing(&self) -> Standing {
+        let status = self.core.status();
+        let me = self.core.id();
+        let members = status
+            .membership
+            .members
+            .keys()
+            .map(|id| {
+                let peer = status.peers.get(id);
+                MemberStanding {
+                    member: *id,
+                    votes: status.membership.is_voter(*id),
+                    matched: if *id == me {
+                        status.last_index
+                    } else {
+                        peer.map_or(0, |peer| peer.matched)
+                    },
+                    reachable: *id == me || peer.is_some_and(|peer| peer.silent_ticks <= SILENT_TICKS),
+                    clock_ms: self.clocks.get(id).copied().unwrap_or(0),
+                }
+            })
+            .collect();
+        Standing {
+            term: status.standing.term,
+            commit: status.commit,
+            applied: status.applied.index,
+            first: status.first_index,
+            members,
+            // The sender and the receiver count them.
+            snapshots: SnapshotCounts::default(),
+        }
+    }
+
+    /// The index of the last entry in the log, applied or not.
+    pub fn logged(&self) -> u64 {
+        self.core.store().last_index()
+    }
+
+    /// The index that was applied last.
+    pub fn applied(&self) -> u64 {
+        self.core.store().applied().index
+    }
+}
+
+/// Why a change waits for an upgrade.
+fn too_old(state: &State, behind: &[MemberId]) -> Refusal {
+    let name = |id: &MemberId| {
+        let member = state.members().get(id);
+        member.map_or_else(|| id.to_string(), |member| member.name.clone())
+    };
+    let names = behind.iter().map(name).collect::<Vec<_>>().join(", ");
+    Refusal::held(format!(
+        "every coordinator needs the new version for this: update tresor on {names}, or start it if it is down"
+    ))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for map_err")]
+fn not_proposed(error: NotProposed) -> NodeError {
+    match error {
+        NotProposed::NotLeader(leader) => NodeError::NotLeader(leader),
+        NotProposed::HandingOver(to) => NodeError::NotLeader(Some(to)),
+        NotProposed::Full => NodeError::Busy,
+        NotProposed::Size(bytes) => {
+            let rule = format!("needs a log entry of {bytes} bytes, which is too large");
+            Refusal::invalid("request", rule).into()
+        }
+        NotProposed::Stopped { .. } => NodeError::Stopping,
+    }
+}
+
+fn read(state: &RwLock<State>) -> std::sync::RwLockReadGuard<'_, State> {
+    state.read().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn locked(presence: &Mutex<Presence>) -> MutexGuard<'_, Presence> {
+    presence.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,19 @@
+//! The running coordinator. One task owns Raft and the state, and everything else talks to it through a [`Handle`].
+//!
+//! [`driver`] has everything except sockets and threads, and [`task`] runs it. Read `handle` for the requests, and `clock` for the stamps of entries.
+
+pub mod clock;
+pub mod driver;
+pub mod error;
+pub mod forms;
+pub mod handle;
+pub mod inbox;
+pub mod machine;
+pub mod task;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
+pub use driver::{Driver, Now};
+pub use error::NodeError;
+pub use handle::Leadership;
+pub use handle::{Handle, Membership};

@@ -1,0 +1,592 @@
+//! Decides which messages to send now. Pure.
+//!
+//! One message covers everything with the same cause. It waits a minute for more, and the next message of that cause waits five minutes. So
+//! a store that is away gives one message, and not one for each item. The state remembers a reported problem until it ends, and a lasting
+//! problem is reported again after a day at the earliest. A failed restore or verify is a single event, and each is reported once.
+
+use std::collections::BTreeMap;
+
+use tresor_vocabulary::ids::{ItemId, VaultId};
+
+use super::outages::{self, Outages};
+use super::text::{OUTAGES, RESTORES_FAILED, VERIFIES_FAILED};
+use crate::lead::plans::Plans;
+use crate::schedule::{Calendar, CalendarError, Compiled, Schedule};
+use crate::state::channels::{
+    Cause, Channel, ChannelSpec, DigestSpec, MESSAGES_MAX, Message, NOTES_MAX, Note, SENTENCE_MAX, Telling, Thing,
+    Told, ToldOf,
+};
+use crate::state::command::Work;
+use crate::state::entry::Time;
+use crate::state::rows::{FailedAt, Item, JobState, Vault};
+use crate::state::{BATCH_MAX, State};
+use crate::store::ENTRY_BYTES_MAX;
+use crate::view::convert::item_of;
+use crate::view::standing::{Board, ItemState, count};
+use crate::view::verdict::{self, verdict};
+
+/// How long the first of several things waits for others, milliseconds.
+pub(crate) const GROUP_MS: i64 = 60 * 1000;
+/// How long after a message the next one of its cause comes at the earliest, milliseconds: jobs of one night fail one after another.
+pub(crate) const QUIET_MS: i64 = 5 * 60 * 1000;
+/// How long after an item's failure was told another one of it is told, milliseconds, if it did not recover meanwhile.
+pub(crate) const REPEAT_MS: i64 = 24 * 3600 * 1000;
+/// Changes of what is remembered that one entry has; what is more comes with the next message. Each has about 30 bytes.
+const TOLD_MAX: usize = 6000;
+/// Bytes of one entry's messages: where many channels are told of much, each names fewer things.
+const MESSAGES_BYTES_MAX: usize = 600 << 10;
+// An entry that is too large would be refused again and again, and nobody would get a message.
+const _: () = assert!(TOLD_MAX * 40 + MESSAGES_BYTES_MAX < ENTRY_BYTES_MAX);
+const _: () = assert!(TOLD_MAX <= BATCH_MAX);
+/// Things that are forgotten by one entry.
+const GONE_MAX: usize = 1000;
+/// Bytes of a note or message beside its texts, at most.
+const NOTE_BYTES: usize = 64;
+/// Jobs that a digest counts: a day of a full cluster. It holds the state meanwhile.
+const JOBS_MAX: usize = 200_000;
+
+/// The moments of a digest, counted from `anchor`.
+pub fn compile(digest: &DigestSpec, anchor: Time) -> Result<Compiled, CalendarError> {
+    let schedule: Schedule = digest.schedule.parse()?;
+    let calendar = Calendar {
+        schedule,
+        zone: digest.zone.clone(),
+        jitter: std::time::Duration::ZERO,
+        windows: None,
+    };
+    calendar.compile(anchor.timestamp())
+}
+
+/// When digests are due, ready to be asked.
+#[derive(Debug, Clone, Default)]
+pub struct Digests(BTreeMap<String, (u64, Option<Compiled>)>);
+
+impl Digests {
+    pub fn refresh(&mut self, state: &State) {
+        self.0.retain(|name, _| state.channels().contains(name));
+        for (name, channel) in state.channels().iter() {
+            if self.0.get(name).is_some_and(|(version, _)| *version == channel.version) {
+                continue;
+            }
+            let compiled = channel.spec.digest.as_ref().and_then(|digest| {
+                let compiled = compile(digest, channel.since);
+                // This was checked when somebody set it. But a newer time zone database may lack the zone.
+                compiled
+                    .inspect_err(|error| tracing::error!(channel = %name, %error, "cannot use the time of a digest"))
+                    .ok()
+            });
+            self.0.insert(name.clone(), (channel.version, compiled));
+        }
+    }
+
+    /// The moment of the digest that is due: the newest that has passed, however many were missed.
+    fn due(&self, name: &str, channel: &Channel, now: Time) -> Option<Time> {
+        let (_, compiled) = self.0.get(name)?;
+        let newest = Time::from(compiled.as_ref()?.newest_at(now.timestamp())?);
+        (newest > channel.digest_at).then_some(newest)
+    }
+}
+
+struct Found {
+    /// Since when: from then on others are waited for.
+    since: Time,
+    /// None: it concerns all vaults.
+    vault: Option<VaultId>,
+    note: Note,
+    told: Vec<(ToldOf, Option<Told>)>,
+    /// As what a message counts it: only jobs that are no backups.
+    counted: Option<&'static str>,
+}
+
+impl Found {
+    /// Of what is so since the time of its note.
+    fn new(vault: impl Into<Option<VaultId>>, note: Note, told: Vec<(ToldOf, Option<Told>)>) -> Self {
+        Self {
+            since: note.since,
+            vault: vault.into(),
+            note,
+            told,
+            counted: None,
+        }
+    }
+
+    /// The same, for which nothing else is waited.
+    fn at_once(self) -> Self {
+        Self {
+            since: Time::default(),
+            ..self
+        }
+    }
+}
+
+/// What is to be told now, if anything. `now` is the cluster's clock. Without `outages`, nothing is said of workers, coordinators and stores.
+///
+/// Cost: a look at every item, as of a report, and at every job that ended within a day.
+pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Outages>, now: Time) -> Option<Telling> {
+    if state.channels().is_empty() {
+        return None;
+    }
+    let board = Board::new(state, plans, now);
+    let mut found: BTreeMap<Cause, Vec<Found>> = BTreeMap::new();
+    let mut take = |cause: Cause, thing: Found| found.entry(cause).or_default().push(thing);
+    // These come before the items. Whatever is cut off below has to be found again, and these would not be.
+    look_at_jobs(state, now, &mut take);
+    for (id, item) in state.items().iter().filter(|(_, item)| item.protected) {
+        look_at_item(state, &board, *id, item, now, &mut take);
+    }
+    let mut told = gone(state);
+    if let Some(outages) = outages {
+        told.extend(look_at_outages(state, outages, now, &mut take));
+    }
+    for (id, vault) in state.vaults().iter() {
+        told.extend(look_at_vault(state, *id, vault, now, &mut take));
+    }
+    let mut telling = Telling {
+        seen: state.told_newest(),
+        told,
+        messages: Vec::new(),
+        digests: Vec::new(),
+    };
+    for (cause, mut things) in found {
+        let oldest = things.iter().map(|thing| thing.since).min().unwrap_or(now);
+        let last = state.told().get(&ToldOf::Cause(cause)).map(|told| told.at);
+        let is_quiet = last.is_some_and(|last| now.since(last) < QUIET_MS);
+        if now.since(oldest) < GROUP_MS || is_quiet {
+            continue;
+        }
+        // One row is for the cause itself.
+        let mut room = (TOLD_MAX - Cause::ALL.len()).saturating_sub(telling.told.len());
+        let fit = things.iter().take_while(|thing| {
+            let fits = thing.told.len() <= room;
+            room = room.saturating_sub(thing.told.len());
+            fits
+        });
+        things.truncate(fit.count());
+        if things.is_empty() {
+            continue;
+        }
+        things.sort_by(|a, b| (&a.note.name, &a.note.vault).cmp(&(&b.note.name, &b.note.vault)));
+        for (name, channel) in state.channels().iter() {
+            if let Some(message) = message(cause, &channel.spec, &things, now) {
+                telling.messages.push((name.clone(), message));
+            }
+        }
+        telling.told.extend(things.into_iter().flat_map(|thing| thing.told));
+        telling.told.push((ToldOf::Cause(cause), Some(Told::new(now, 0, 0))));
+    }
+    for (name, channel) in state.channels().iter() {
+        if let Some(at) = digests.due(name, channel, now) {
+            telling
+                .messages
+                .push((name.clone(), digest(state, &board, channel, at, now)));
+            telling.digests.push((name.clone(), at));
+        }
+    }
+    telling.messages.truncate(MESSAGES_MAX);
+    let share = MESSAGES_BYTES_MAX / telling.messages.len().max(1);
+    for (_, message) in &mut telling.messages {
+        fit(message, share);
+    }
+    let is_nothing = telling.told.is_empty() && telling.messages.is_empty() && telling.digests.is_empty();
+    (!is_nothing).then_some(telling)
+}
+
+/// Leaves notes out until a message has at most so many bytes; one stays.
+fn fit(message: &mut Message, bytes: usize) {
+    let size = |note: &Note| {
+        let texts = [&note.name, &note.vault, &note.policy, &note.why, &note.hint];
+        NOTE_BYTES + texts.iter().map(|text| text.len()).sum::<usize>()
+    };
+    let counts: usize = message.counts.iter().map(|(word, _)| word.len() + 16).sum();
+    let mut room = bytes.saturating_sub(NOTE_BYTES + counts);
+    let fits = message.notes.iter().take_while(|note| {
+        let fits = size(note) <= room;
+        room = room.saturating_sub(size(note));
+        fits
+    });
+    let kept = fits.count().max(1).min(message.notes.len());
+    message.more += (message.notes.len() - kept) as u64;
+    message.notes.truncate(kept);
+}
+
+/// What was told of things that are there no more: nobody waits for their recovery.
+fn gone(state: &State) -> Vec<(ToldOf, Option<Told>)> {
+    let is_protected = |id: &ItemId| state.items().get(id).is_some_and(|item| item.protected);
+    let told = state.told().iter().map(|(of, _)| *of);
+    let gone = told.filter(|of| match of {
+        ToldOf::Failing(id) | ToldOf::Late(id) => !is_protected(id),
+        ToldOf::Finding(id) => !state.vaults().contains(id),
+        _ => false,
+    });
+    gone.take(GONE_MAX).map(|of| (of, None)).collect()
+}
+
+/// Reports each outage once, and its end. Returns what is to be forgotten without a message.
+fn look_at_outages(
+    state: &State,
+    outages: &Outages,
+    now: Time,
+    take: &mut impl FnMut(Cause, Found),
+) -> Vec<(ToldOf, Option<Told>)> {
+    let vault_of = |of: ToldOf| match of {
+        ToldOf::Store(vault, _) => Some(vault),
+        _ => None,
+    };
+    let untold = outages.0.iter().filter(|(of, _)| !state.told().contains(of));
+    // Failures of jobs do not hurry it, because a new leader has not heard of anybody yet. Other outages do: a site loses its store before its workers count as silent.
+    let is_due = untold.clone().any(|(_, note)| now.since(note.since) >= GROUP_MS);
+    for (of, note) in untold {
+        if is_due && now.since(note.since) >= GROUP_MS / 4 {
+            let found = Found::new(vault_of(*of), note.clone(), vec![(*of, Some(Told::new(now, 0, 0)))]);
+            let counted = Some(OUTAGES);
+            take(Cause::Failure, Found { counted, ..found });
+        }
+    }
+    let mut gone = Vec::new();
+    let told = state.told().range(ToldOf::Newest..);
+    for (of, told) in told.filter(|(of, _)| of.is_outage() && !outages.0.contains_key(of)) {
+        match outages::ended(state, *of, told.at) {
+            Some(note) => take(
+                Cause::Recovery,
+                Found::new(vault_of(*of), note, vec![(*of, None)]).at_once(),
+            ),
+            None => gone.push((*of, None)),
+        }
+    }
+    gone
+}
+
+/// Restores and verifies that failed for good. Nothing is remembered of each; every moment is looked at once: from a minute before the last message of
+/// failures up to a minute ago. An entry that ends a job has the time at which it was proposed, and may be applied after a decision that knows a later
+/// one, but not by a minute.
+///
+/// Catalogues are left out, since the cluster makes them again, and claims, since who makes a vault waits for its claim.
+fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, Found)) {
+    let told = state.told().get(&ToldOf::Cause(Cause::Failure));
+    let told = told.map(|told| told.at.plus(-GROUP_MS));
+    // Failures before anybody wanted messages are not news.
+    let heard = state.channels().iter().map(|(_, channel)| channel.since).min();
+    let from = told.max(heard).unwrap_or(now).max(now.plus(-REPEAT_MS));
+    let until = now.plus(-GROUP_MS);
+    for (ended, id) in state.ended_since(from).take_while(|(ended, _)| *ended < until) {
+        let Some(job) = state.jobs().get(&id).filter(|job| job.state == JobState::Failed) else {
+            continue;
+        };
+        let (kind, counted) = match job.spec.work {
+            Work::Restore { .. } | Work::RestoreMachine { .. } | Work::StartMachine { .. } => {
+                ("restore", RESTORES_FAILED)
+            }
+            Work::Verify { .. } => ("verify", VERIFIES_FAILED),
+            Work::Backup { .. }
+            | Work::Together { .. }
+            | Work::Catalogue
+            | Work::Claim
+            | Work::Keys { .. }
+            | Work::Delete
+            // Somebody waits for them.
+            | Work::Serve { .. }
+            | Work::Files { .. }
+            // The leader begins another cycle or copy, and says when they fail for days.
+            | Work::Sweep { .. }
+            | Work::Store { .. } => continue,
+        };
+        // Nobody waits for news about a vault that no longer exists.
+        let Some(vault) = state.vaults().get(&job.spec.vault) else {
+            continue;
+        };
+        let of_attempt = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
+        let failure = job.failure.as_ref().or(of_attempt);
+        let why = failure.map_or("the reason is unknown", |failure| failure.message.as_str());
+        let item = item_of(state, job).and_then(|item| state.items().get(&item));
+        let note = Note {
+            since: ended,
+            job: id.0,
+            why: sentence(&format!("{kind}: {why}")),
+            hint: failure.map(|failure| sentence(&failure.hint)).unwrap_or_default(),
+            ..item.map_or_else(|| vault_note(vault), |item| item_note(state, item))
+        };
+        let found = Found {
+            counted: Some(counted),
+            ..Found::new(job.spec.vault, note, Vec::new())
+        };
+        take(Cause::Failure, found);
+    }
+}
+
+fn look_at_item(
+    state: &State,
+    board: &Board<'_>,
+    id: ItemId,
+    item: &Item,
+    now: Time,
+    take: &mut impl FnMut(Cause, Found),
+) {
+    let (failing, late) = (ToldOf::Failing(id), ToldOf::Late(id));
+    let (told_failing, told_late) = (state.told().get(&failing), state.told().get(&late));
+    let vault = item.spec.vault;
+    let late_since = board.late_at(state, item).filter(|at| *at <= now);
+    let mut ended = Vec::new();
+    match &item.last_failure {
+        Some(failed) if item.failures > 0 => {
+            let is_new = told_failing.is_none_or(|told| told.number != failed.job.0 && now.since(told.at) >= REPEAT_MS);
+            if is_new {
+                let told = vec![(failing, Some(Told::new(now, failed.job.0, 0)))];
+                take(
+                    Cause::Failure,
+                    Found::new(vault, failing_note(state, item, failed), told),
+                );
+            }
+        }
+        _ if told_failing.is_some() => ended.push(failing),
+        _ => {}
+    }
+    match late_since {
+        Some(since) if told_late.is_none() => {
+            let note = late_note(state, board, item, since);
+            let told = vec![(late, Some(Told::new(now, 0, 0)))];
+            take(Cause::Late, Found::new(vault, note, told));
+        }
+        None if told_late.is_some() => ended.push(late),
+        _ => {}
+    }
+    // An item that still fails, or is still late after a failure, is not protected again.
+    let is_well = item.failures == 0 && late_since.is_none();
+    if !is_well || ended.is_empty() || board.item(state, id, item).is(ItemState::Damaged) {
+        return;
+    }
+    let since = told_failing.into_iter().chain(told_late).map(|told| told.at).min();
+    let note = Note {
+        since: since.unwrap_or(now),
+        why: match item.last_success {
+            Some(last) if Some(last) >= since => format!("backed up again at {last}"),
+            _ => String::from("no longer late"),
+        },
+        ..item_note(state, item)
+    };
+    let found = Found {
+        since: item
+            .last_success
+            .filter(|last| Some(*last) >= since)
+            .unwrap_or_default(),
+        ..Found::new(vault, note, ended.into_iter().map(|of| (of, None)).collect())
+    };
+    take(Cause::Recovery, found);
+}
+
+/// Returns what is to be remembered without a message: that there is less damage than was told, so that new one is told.
+fn look_at_vault(
+    state: &State,
+    id: VaultId,
+    vault: &Vault,
+    now: Time,
+    take: &mut impl FnMut(Cause, Found),
+) -> Option<(ToldOf, Option<Told>)> {
+    let of = ToldOf::Finding(id);
+    let told = state.told().get(&of);
+    let harmed = state.points_in(id).harmed;
+    let verified = state.found_wrong(id);
+    let job = verified.map_or(0, |verified| verified.job.0);
+    let mut note = Note {
+        since: verified.map_or(now, |verified| verified.at),
+        job,
+        count: harmed,
+        why: match verified {
+            Some(verified) => format!(
+                "a verify found {} problems; {harmed} points are harmed",
+                verified.findings
+            ),
+            None => format!("{harmed} points are harmed"),
+        },
+        hint: String::from("back up the items of harmed points again, and check the store"),
+        ..vault_note(vault)
+    };
+    if harmed > 0 || verified.is_some() {
+        // A later job counts. What an earlier one reported may be what is left.
+        let is_new = told.is_none_or(|told| harmed > told.count || job > told.number);
+        if is_new {
+            let told = vec![(of, Some(Told::new(now, job, harmed)))];
+            take(Cause::Finding, Found::new(id, note, told).at_once());
+            return None;
+        }
+        let told = told.filter(|told| harmed < told.count)?;
+        return Some((of, Some(Told { count: harmed, ..*told })));
+    }
+    if let Some(told) = told {
+        note.since = told.at;
+        note.why = String::from("there is no known damage any more");
+        note.hint = String::new();
+        take(Cause::Recovery, Found::new(id, note, vec![(of, None)]).at_once());
+    }
+    None
+}
+
+fn vault_note(vault: &Vault) -> Note {
+    Note {
+        thing: Thing::Vault,
+        name: vault.spec.name.clone(),
+        vault: vault.spec.name.clone(),
+        ..Note::default()
+    }
+}
+
+fn item_note(state: &State, item: &Item) -> Note {
+    let vault = state.vaults().get(&item.spec.vault);
+    let policy = item.spec.policy.and_then(|policy| state.policies().get(&policy));
+    Note {
+        thing: Thing::Item,
+        name: item.spec.name.clone(),
+        vault: vault.map(|vault| vault.spec.name.clone()).unwrap_or_default(),
+        policy: policy.map(|policy| policy.spec.name.clone()).unwrap_or_default(),
+        last_good: item.last_success,
+        ..Note::default()
+    }
+}
+
+fn failing_note(state: &State, item: &Item, failed: &FailedAt) -> Note {
+    Note {
+        since: failed.time,
+        job: failed.job.0,
+        count: u64::from(item.failures),
+        why: sentence(&failed.failure.message),
+        hint: sentence(&failed.failure.hint),
+        ..item_note(state, item)
+    }
+}
+
+fn late_note(state: &State, board: &Board<'_>, item: &Item, since: Time) -> Note {
+    Note {
+        since,
+        why: sentence(&board.late_because(state, item, since)),
+        ..item_note(state, item)
+    }
+}
+
+/// A text as a message has it: one line, and not too long.
+pub(crate) fn sentence(text: &str) -> String {
+    let mut line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    if line.len() > SENTENCE_MAX {
+        let mut end = SENTENCE_MAX - '…'.len_utf8();
+        while !line.is_char_boundary(end) {
+            end -= 1;
+        }
+        line.truncate(end);
+        line.push('…');
+    }
+    line
+}
+
+fn is_for(channel: &ChannelSpec, vault: VaultId) -> bool {
+    channel.vaults.is_empty() || channel.vaults.contains(&vault)
+}
+
+/// The message of a cause to one channel, if it is for it.
+fn message(cause: Cause, channel: &ChannelSpec, things: &[Found], now: Time) -> Option<Message> {
+    if !channel.on.contains(&cause) {
+        return None;
+    }
+    let things = things
+        .iter()
+        .filter(|thing| thing.vault.is_none_or(|vault| is_for(channel, vault)));
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for word in things.clone().filter_map(|thing| thing.counted) {
+        *counts.entry(word).or_default() += 1;
+    }
+    let mut notes = things.map(|thing| &thing.note);
+    let named: Vec<Note> = notes.by_ref().take(NOTES_MAX).cloned().collect();
+    let message = Message {
+        cause,
+        at: now,
+        more: notes.count() as u64,
+        notes: named,
+        counts: counts
+            .into_iter()
+            .map(|(word, count)| (word.to_owned(), count))
+            .collect(),
+    };
+    (!message.notes.is_empty()).then_some(message)
+}
+
+/// How everything stands that is a channel's, and what happened between its digest before and the moment `at` that this one is of.
+fn digest(state: &State, board: &Board<'_>, channel: &Channel, at: Time, now: Time) -> Message {
+    let spec = &channel.spec;
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut by_state = tresor_proto::v1::ItemCounts::default();
+    let mut wrong: Vec<Note> = Vec::new();
+    let mut more = 0;
+    for (_, id) in state.items_by_name_from("", ItemId([0; 16])) {
+        let Some(item) = state.items().get(&id).filter(|item| is_for(spec, item.spec.vault)) else {
+            continue;
+        };
+        if !item.protected {
+            continue;
+        }
+        let standing = board.item(state, id, item);
+        count(&mut by_state, standing.state, 1);
+        *counts.entry("protected").or_default() += 1;
+        for (word, is_so) in [
+            ("ok", standing.is(ItemState::Ok)),
+            ("failing", standing.failing),
+            ("late", standing.late_since.is_some()),
+            ("never backed up", standing.newest.is_none()),
+            ("without a schedule", standing.unscheduled),
+        ] {
+            *counts.entry(word).or_default() += u64::from(is_so);
+        }
+        if !standing.failing && standing.late_since.is_none() {
+            continue;
+        }
+        if wrong.len() >= NOTES_MAX {
+            more += 1;
+            continue;
+        }
+        wrong.push(match &item.last_failure {
+            Some(failed) if standing.failing => failing_note(state, item, failed),
+            _ => late_note(state, board, item, standing.late_since.unwrap_or(now)),
+        });
+    }
+    let (mut done, mut failed, mut stored) = (0, 0, 0);
+    let ended = state.ended_since(channel.digest_at).take_while(|(time, _)| *time < at);
+    for (_, id) in ended.take(JOBS_MAX) {
+        let job = state.jobs().get(&id);
+        let Some(job) = job.filter(|job| is_for(spec, job.spec.vault) && !job.spec.work.items().is_empty()) else {
+            continue;
+        };
+        match job.state {
+            JobState::Done { .. } => done += 1,
+            JobState::Failed => failed += 1,
+            _ => {}
+        }
+        stored += job.counts.bytes_stored;
+    }
+    let harmed = state.vaults().iter().filter(|(id, _)| is_for(spec, **id));
+    let harmed: u64 = harmed.map(|(id, _)| state.points_in(*id).harmed).sum();
+    let words = [
+        "protected",
+        "ok",
+        "failing",
+        "late",
+        "never backed up",
+        "without a schedule",
+    ];
+    let of_items = words.map(|word| (word, counts.get(word).copied().unwrap_or_default()));
+    let of_jobs = [
+        ("backups done", done),
+        ("backups failed", failed),
+        ("bytes stored", stored),
+        ("points harmed", harmed),
+    ];
+    // The verdict is a count, too: coordinators of earlier versions know no other field.
+    let vaults = state.vaults().iter().map(|(id, _)| *id).filter(|id| is_for(spec, *id));
+    let state = verdict(state, vaults, &by_state).state;
+    let of_verdict = [(verdict::NOT_SAFE, 1), (verdict::DAMAGED, 1)]
+        .into_iter()
+        .filter(|(word, _)| *word == state);
+    let counts = of_items.into_iter().chain(of_jobs).chain(of_verdict);
+    Message {
+        cause: Cause::Digest,
+        at: now,
+        notes: wrong,
+        more,
+        counts: counts.map(|(word, count)| (word.to_owned(), count)).collect(),
+    }
+}

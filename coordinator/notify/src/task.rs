@@ -1,0 +1,318 @@
+//! What a leader does all the time: it decides about messages, proposes them, sends them, and proposes the results. It
+//! waits only for receivers. Each channel sends one message at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tresor_vocabulary::ids::hex;
+
+use super::decide::{Digests, due};
+use super::outages::Outages;
+use super::secret::Secret;
+use super::send::{self, Letter, NotTaken};
+use super::text::{self, Letterhead};
+use crate::clocks::Clock;
+use crate::lead::plans::Plans;
+use crate::lead::presence::Presence;
+use crate::node::{Handle, NodeError};
+use crate::security::ClusterKey;
+use crate::state::State;
+use crate::state::channels::{Channel, Parcel, SendOutcome};
+use crate::state::command::Command;
+use crate::state::conditions::CONDITIONS_FORM;
+use crate::state::entry::{Actor, Time};
+
+const EVERY: Duration = Duration::from_secs(5);
+/// A look may have this share of the time at most, as one part in so many: it holds the state.
+const SHARE: u32 = 20;
+/// How long after attempts in a row that were not taken a channel is tried again, milliseconds.
+const BACKOFF_MS: [i64; 6] = [30_000, 60_000, 120_000, 300_000, 900_000, 3_600_000];
+/// How old a message becomes that nobody takes, milliseconds: who looks after a day finds it in `tresor status`.
+pub(crate) const KEPT_MS: i64 = 24 * 3600 * 1000;
+/// Attempts of a message that its receiver refuses each time: others that wait may be taken.
+const REFUSED_MAX: u32 = 3;
+
+/// What to note after an attempt to send a message. `refused` is how often the receiver refused it before. Pure.
+pub fn outcome(sent: Result<(), NotTaken>, channel: &Channel, parcel: &Parcel, refused: u32, now: Time) -> SendOutcome {
+    let Err(NotTaken { why: error, is_refusal }) = sent else {
+        return SendOutcome::Taken;
+    };
+    let failed = channel.trouble.as_ref().map_or(0, |trouble| trouble.attempts) as usize;
+    let pause = BACKOFF_MS[failed.min(BACKOFF_MS.len() - 1)];
+    let next = now.plus(pause);
+    if now.since(parcel.message.at) >= KEPT_MS {
+        // Other messages may be as old. With a pause for each, they would outlive their time by days.
+        return SendOutcome::Lost { error, next: now };
+    }
+    match is_refusal && refused + 1 >= REFUSED_MAX {
+        true => SendOutcome::Lost { error, next },
+        false => SendOutcome::Later { error, next },
+    }
+}
+
+pub fn letterhead(state: &State, channel: &str) -> Letterhead {
+    let cluster = state.cluster();
+    let policies = state.policies().values().map(|policy| &policy.spec);
+    Letterhead {
+        cluster: cluster.map(|cluster| hex(&cluster.id)).unwrap_or_default(),
+        cluster_name: cluster.map(|cluster| cluster.name.clone()).unwrap_or_default(),
+        channel: channel.to_owned(),
+        zones: policies
+            .map(|policy| (policy.name.clone(), policy.zone.clone()))
+            .collect(),
+        console: String::new(),
+    }
+}
+
+struct Due {
+    number: u64,
+    channel: Channel,
+    parcel: Parcel,
+    head: Letterhead,
+    refused: u32,
+}
+
+/// The oldest message of each channel that may be tried and has none under way.
+fn to_send(state: &State, under_way: &BTreeSet<String>, refused: &BTreeMap<u64, u32>, now: Time) -> Vec<Due> {
+    let mut seen = under_way.clone();
+    let mut all = Vec::new();
+    for (number, parcel) in state.outbox().iter() {
+        let Some(channel) = state.channels().get(&parcel.channel) else {
+            continue;
+        };
+        let rests = channel.trouble.as_ref().is_some_and(|trouble| trouble.next > now);
+        if rests || !seen.insert(parcel.channel.clone()) {
+            continue;
+        }
+        all.push(Due {
+            number: *number,
+            channel: channel.clone(),
+            parcel: parcel.clone(),
+            head: letterhead(state, &parcel.channel),
+            refused: refused.get(number).copied().unwrap_or_default(),
+        });
+    }
+    all
+}
+
+struct Attempt {
+    number: u64,
+    channel: String,
+    outcome: SendOutcome,
+    is_refusal: bool,
+}
+
+/// What each attempt to send needs, too. Cheap to clone.
+#[derive(Clone)]
+struct Means {
+    handle: Handle,
+    clock: Arc<dyn Clock>,
+    key: Arc<ClusterKey>,
+}
+
+/// Decides and sends, in one task of a coordinator.
+pub struct Teller {
+    means: Means,
+    plans: Plans,
+    digests: Digests,
+    outages: Outages,
+    presence: Arc<Mutex<Presence>>,
+    under_way: BTreeSet<String>,
+    /// How often messages that wait were refused. The next leader counts anew, and so gives them another chance.
+    refused: BTreeMap<u64, u32>,
+    attempts: JoinSet<Attempt>,
+}
+
+impl Teller {
+    /// Tells what the state of a node says; `key` opens the secrets of channels.
+    pub fn new(handle: Handle, clock: Arc<dyn Clock>, key: Arc<ClusterKey>, presence: Arc<Mutex<Presence>>) -> Self {
+        Self {
+            means: Means { handle, clock, key },
+            plans: Plans::default(),
+            digests: Digests::default(),
+            outages: Outages::default(),
+            presence,
+            under_way: BTreeSet::new(),
+            refused: BTreeMap::new(),
+            attempts: JoinSet::new(),
+        }
+    }
+
+    /// Tells while this coordinator leads, until `stop`.
+    pub async fn run(mut self, stop: CancellationToken) {
+        let mut pause = EVERY;
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {
+                    let leads = self.means.handle.leadership().borrow().is_me;
+                    pause = EVERY;
+                    if leads {
+                        pause = EVERY.max(self.look().await * SHARE);
+                    } else {
+                        self.outages = Outages::default();
+                    }
+                }
+                Some(attempt) = self.attempts.join_next() => {
+                    self.note(attempt).await;
+                    // The messages behind it need not wait for the next look.
+                    self.begin();
+                }
+                // Leave the messages that are on their way. The next leader sends them again with the same number.
+                () = stop.cancelled() => return,
+            }
+        }
+    }
+
+    /// Decides and proposes; then sends. Returns for how long it held the state.
+    async fn look(&mut self) -> Duration {
+        let has_channels = self.means.handle.read(|state| !state.channels().is_empty());
+        if !has_channels {
+            return Duration::ZERO;
+        }
+        // By then, everything that the leader before reported is applied.
+        if self.means.handle.barrier().await.is_err() {
+            return Duration::ZERO;
+        }
+        let (mut plans, mut digests) = (std::mem::take(&mut self.plans), std::mem::take(&mut self.digests));
+        let outages = self.find_outages().await;
+        let means = self.means.clone();
+        let decided = tokio::task::spawn_blocking(move || {
+            let began = Instant::now();
+            let telling = means.handle.read(|state| {
+                plans.refresh(state);
+                digests.refresh(state);
+                // While a person is asked about the clock, believe only the stamps. No item is late because a clock stepped.
+                due(state, &plans, &digests, outages.as_ref(), means.clock.now(state))
+            });
+            (telling, plans, digests, began.elapsed())
+        });
+        let Ok((telling, plans, digests, held)) = decided.await else {
+            tracing::error!("could not decide which notifications to send");
+            return Duration::ZERO;
+        };
+        (self.plans, self.digests) = (plans, digests);
+        if let Some(telling) = telling {
+            let messages = telling.messages.len();
+            match self
+                .means
+                .handle
+                .change(Actor::Cluster, None, Command::Tell(telling))
+                .await
+            {
+                Ok(_) if messages > 0 => tracing::info!(messages, "notifications wait to be sent"),
+                Ok(_) => {}
+                Err(error) => tracing::debug!(%error, "could not store a notification; trying again"),
+            }
+        }
+        self.begin();
+        held
+    }
+
+    /// None while the log cannot have a message about them, because a coordinator has an older version.
+    async fn find_outages(&mut self) -> Option<Outages> {
+        let Means { handle, clock, .. } = &self.means;
+        let standing = handle.standing().await.ok()?;
+        let silent = standing
+            .members
+            .iter()
+            .filter(|known| !known.reachable && known.member != handle.me());
+        let silent: Vec<_> = silent.map(|known| known.member).collect();
+        let presence = self.presence.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let has_form = handle.read(|state| {
+            self.outages
+                .refresh(state, &presence, &silent, (clock.now(state), clock.monotonic_ms()));
+            state.marks().form >= CONDITIONS_FORM
+        });
+        has_form.then(|| self.outages.clone())
+    }
+
+    fn begin(&mut self) {
+        if !self.means.handle.leadership().borrow().is_me {
+            return;
+        }
+        let refused = &mut self.refused;
+        self.means
+            .handle
+            .read(|state| refused.retain(|number, _| state.outbox().contains(number)));
+        let all = self
+            .means
+            .handle
+            .read(|state| to_send(state, &self.under_way, &self.refused, self.means.clock.now(state)));
+        for due in all {
+            self.under_way.insert(due.parcel.channel.clone());
+            self.attempts.spawn(attempt(self.means.clone(), due));
+        }
+    }
+
+    async fn note(&mut self, attempt: Result<Attempt, tokio::task::JoinError>) {
+        let Ok(attempt) = attempt else {
+            tracing::error!("sending a notification panicked");
+            // It is unknown which channel it was. When nothing else runs, all of them are free again.
+            if self.attempts.is_empty() {
+                self.under_way.clear();
+            }
+            return;
+        };
+        if let SendOutcome::Later { error, .. } | SendOutcome::Lost { error, .. } = &attempt.outcome {
+            tracing::warn!(
+                channel = attempt.channel,
+                error,
+                "a receiver did not accept a notification"
+            );
+        }
+        match &attempt.outcome {
+            SendOutcome::Later { .. } => {
+                *self.refused.entry(attempt.number).or_default() += u32::from(attempt.is_refusal);
+            }
+            SendOutcome::Taken | SendOutcome::Lost { .. } => drop(self.refused.remove(&attempt.number)),
+        }
+        let command = Command::NoteSent {
+            message: attempt.number,
+            outcome: attempt.outcome,
+        };
+        match self.means.handle.change(Actor::Cluster, None, command).await {
+            // Somebody removed its channel meanwhile.
+            Ok(_) | Err(NodeError::Refused(_)) => {}
+            Err(error) => {
+                tracing::warn!(%error, "could not note the result of a notification, so it will be sent again");
+            }
+        }
+        self.under_way.remove(&attempt.channel);
+    }
+}
+
+async fn attempt(means: Means, due: Due) -> Attempt {
+    let Due {
+        number,
+        channel,
+        parcel,
+        head,
+        refused,
+    } = due;
+    let sent = match Secret::unwrap(&channel.spec.secret, &means.key) {
+        Ok(secret) => {
+            let letter = Letter {
+                id: text::id(&head, number),
+                head: head.with_console(&secret.console),
+                message: parcel.message.clone(),
+                is_test: false,
+            };
+            send::send(&channel.spec, &secret, &letter).await.map(drop)
+        }
+        Err(error) => Err(NotTaken::unclear(error.to_string())),
+    };
+    let now = means.handle.read(|state| means.clock.now(state));
+    Attempt {
+        number,
+        is_refusal: sent.as_ref().is_err_and(|error| error.is_refusal),
+        outcome: outcome(sent, &channel, &parcel, refused, now),
+        channel: parcel.channel,
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -1,0 +1,33 @@
+//! Decides when something is due, and which points stay. These are pure values and functions that take `now`.
+//!
+//! Nothing here reads a clock, a store or the state. Only compiling a policy's calendar reads the machine's time zone
+//! database (`zone`). So only the leader compiles calendars, and puts exact moments into commands. Applying a command
+//! never depends on the machine's version of that database.
+//!
+//! In reading order:
+//! - `recurrence`: a schedule as people write it (`daily 02:00`), with `cron`, and `words` for parts of the text;
+//! - `occurrence`: the moments of a schedule in a time zone, and the rules for daylight saving;
+//! - `window`: the hours of the week in which work may start;
+//! - `calendar`: all of these with jitter: what is due for an item now, what was missed, and when to look again;
+//! - `backoff`: whether, when and where a failed attempt is tried again;
+//! - `retention`: which points stay and why;
+//! - [`preview`]: what a policy would do, shown before it does.
+#![allow(missing_docs, reason = "inner crate")]
+
+pub mod backoff;
+pub mod calendar;
+pub mod cron;
+mod draw;
+pub mod occurrence;
+pub mod preview;
+pub(crate) mod recurrence;
+pub mod retention;
+pub mod window;
+pub mod words;
+
+pub use backoff::retry_at;
+pub use calendar::Calendar;
+pub use calendar::{CalendarError, Compiled, Decision, Standing};
+pub use recurrence::Schedule;
+pub use retention::{PointView, Retention, RetentionError, Verdict, plan};
+pub use window::{Windows, WindowsError};

@@ -1,0 +1,286 @@
+//! The table of who may do what. Every service asks it before it does anything.
+//!
+//! | permission | admin | operator | restorer | auditor | read-only | coordinator | worker |
+//! |---|---|---|---|---|---|---|---|
+//! | read-state | x | x | x | x | x | x |  |
+//! | read-audit | x |  |  | x |  |  |  |
+//! | run-backup | x | x |  |  |  |  |  |
+//! | run-restore | x | x | x |  |  |  |  |
+//! | run-verify | x | x |  |  |  |  |  |
+//! | manage-jobs | x | x |  |  |  |  |  |
+//! | manage-items | x | x |  |  |  |  |  |
+//! | manage-policies | x | x |  |  |  |  |  |
+//! | manage-holds | x | x |  |  |  |  |  |
+//! | remove-points | x |  |  |  |  |  |  |
+//! | manage-vaults | x |  |  |  |  |  |  |
+//! | manage-cluster | x |  |  |  |  |  |  |
+//! | manage-tokens | x |  |  |  |  |  |  |
+//! | peer |  |  |  |  |  | x |  |
+//! | agent |  |  |  |  |  |  | x |
+//! | renew |  |  |  |  |  | x | x |
+//!
+//! The table follows what people expect of these words. An operator runs the daily business, and can undo all of it.
+//! Only an admin may destroy recovery points for good, give out keys, or give anybody more rights. A restorer can read
+//! all data that were ever backed up, so this is a separate role and not a part of reading. Only auditors see who did
+//! what. Nodes cannot do what people do, so a stolen worker cannot ask for a restore.
+//!
+//! Calls through the Unix socket of an embedded node have the role admin, because the caller owns the files anyway. Health and versions need no permission.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::tls::Role as NodeRole;
+
+/// What a person or a program is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// Everything.
+    Admin,
+    /// The daily business: items, policies, jobs, backups, restores, holds.
+    Operator,
+    /// Looks and restores.
+    Restorer,
+    /// Looks, also at who did what.
+    Auditor,
+    /// Looks.
+    ReadOnly,
+}
+
+impl Role {
+    pub const ALL: [Self; 5] = [
+        Self::Admin,
+        Self::Operator,
+        Self::Restorer,
+        Self::Auditor,
+        Self::ReadOnly,
+    ];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Admin => "admin",
+            Self::Operator => "operator",
+            Self::Restorer => "restorer",
+            Self::Auditor => "auditor",
+            Self::ReadOnly => "read-only",
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// A text that is no role.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not a role: admin, operator, restorer, auditor or read-only")]
+pub struct RoleError {
+    /// What was given, shortened.
+    pub text: String,
+}
+
+impl FromStr for Role {
+    type Err = RoleError;
+    fn from_str(text: &str) -> Result<Self, RoleError> {
+        Self::ALL
+            .into_iter()
+            .find(|role| role.as_str() == text)
+            .ok_or_else(|| RoleError {
+                text: text.chars().take(40).collect(),
+            })
+    }
+}
+
+/// As what somebody asks, once it is known who it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Standing {
+    /// With an API token of this role, or over the local socket.
+    Person(Role),
+    /// With a node's certificate.
+    Node(NodeRole),
+}
+
+impl fmt::Display for Standing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Person(role) => role.fmt(f),
+            Self::Node(role) => role.fmt(f),
+        }
+    }
+}
+
+/// What a call needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Permission {
+    /// See everything but the audit trail: items, points, jobs, vaults, policies, members, reports.
+    ReadState,
+    /// See and verify the audit trail.
+    ReadAudit,
+    RunBackup,
+    /// Start a restore, serve or mount a point, read files out of one: everything that gives out what was backed up.
+    RunRestore,
+    RunVerify,
+    /// Cancel and retry jobs.
+    ManageJobs,
+    /// Discover, protect, rename and unprotect items; what is kept of them stays.
+    ManageItems,
+    /// Make, change and remove policies.
+    ManagePolicies,
+    /// Hold, release and undelete points.
+    ManageHolds,
+    /// Remove points before their time.
+    RemovePoints,
+    /// Make, change, take over and remove vaults, and their stores.
+    ManageVaults,
+    /// Members, workers, settings, upgrades, the clock, backups of the cluster itself.
+    ManageCluster,
+    /// API tokens and join tokens.
+    ManageTokens,
+    /// Raft between coordinators, and calls that one forwards to the leader in the name of who made them.
+    Peer,
+    /// What a worker asks of coordinators: leases, reports, sessions, commits.
+    Agent,
+    /// A new certificate under the caller's own name.
+    Renew,
+}
+
+impl Permission {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::ReadState => "read-state",
+            Self::ReadAudit => "read-audit",
+            Self::RunBackup => "run-backup",
+            Self::RunRestore => "run-restore",
+            Self::RunVerify => "run-verify",
+            Self::ManageJobs => "manage-jobs",
+            Self::ManageItems => "manage-items",
+            Self::ManagePolicies => "manage-policies",
+            Self::ManageHolds => "manage-holds",
+            Self::RemovePoints => "remove-points",
+            Self::ManageVaults => "manage-vaults",
+            Self::ManageCluster => "manage-cluster",
+            Self::ManageTokens => "manage-tokens",
+            Self::Peer => "peer",
+            Self::Agent => "agent",
+            Self::Renew => "renew",
+        }
+    }
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// Whether somebody of that standing may.
+pub fn allows(standing: Standing, permission: Permission) -> bool {
+    use Permission as P;
+    match standing {
+        Standing::Person(role) => {
+            let roles: &[Role] = match permission {
+                P::ReadState => &Role::ALL,
+                P::ReadAudit => &[Role::Admin, Role::Auditor],
+                P::RunRestore => &[Role::Admin, Role::Operator, Role::Restorer],
+                P::RunBackup | P::RunVerify | P::ManageJobs | P::ManageItems | P::ManagePolicies | P::ManageHolds => {
+                    &[Role::Admin, Role::Operator]
+                }
+                P::RemovePoints | P::ManageVaults | P::ManageCluster | P::ManageTokens => &[Role::Admin],
+                P::Peer | P::Agent | P::Renew => &[],
+            };
+            roles.contains(&role)
+        }
+        Standing::Node(NodeRole::Coordinator) => matches!(permission, P::ReadState | P::Peer | P::Renew),
+        Standing::Node(NodeRole::Worker) => matches!(permission, P::Agent | P::Renew),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Permission {
+        /// All of them, in the order of the table.
+        const ALL: [Self; 16] = [
+            Self::ReadState,
+            Self::ReadAudit,
+            Self::RunBackup,
+            Self::RunRestore,
+            Self::RunVerify,
+            Self::ManageJobs,
+            Self::ManageItems,
+            Self::ManagePolicies,
+            Self::ManageHolds,
+            Self::RemovePoints,
+            Self::ManageVaults,
+            Self::ManageCluster,
+            Self::ManageTokens,
+            Self::Peer,
+            Self::Agent,
+            Self::Renew,
+        ];
+    }
+
+    #[test]
+    fn the_table_above_is_what_is_allowed() {
+        let standings: Vec<Standing> = Role::ALL
+            .into_iter()
+            .map(Standing::Person)
+            .chain(NodeRole::ALL.into_iter().map(Standing::Node))
+            .collect();
+        let source = include_str!("role.rs");
+        let written: Vec<&str> = source
+            .lines()
+            .filter_map(|line| line.strip_prefix("//! | "))
+            .skip(1)
+            .collect();
+        let allowed: Vec<String> = Permission::ALL
+            .into_iter()
+            .map(|permission| {
+                let marks = standings
+                    .iter()
+                    .map(|&standing| if allows(standing, permission) { " x |" } else { "  |" });
+                format!("{permission} |{}", marks.collect::<String>())
+            })
+            .collect();
+        assert_eq!(written, allowed);
+    }
+
+    #[test]
+    fn all_permissions_are_in_the_table() {
+        let mut all = Permission::ALL.to_vec();
+        all.sort_unstable();
+        all.dedup();
+        // The last one is `Renew`; its number is how many come before it.
+        assert_eq!(all.len(), Permission::Renew as usize + 1);
+    }
+
+    #[test]
+    fn a_node_may_nothing_that_people_may_but_look() {
+        for permission in Permission::ALL {
+            let person = allows(Standing::Person(Role::Admin), permission);
+            for node in NodeRole::ALL {
+                let node = allows(Standing::Node(node), permission);
+                assert!(!(person && node) || permission == Permission::ReadState, "{permission}");
+            }
+            for role in Role::ALL {
+                assert!(
+                    person || !allows(Standing::Person(role), permission),
+                    "{role} may {permission} and an admin may not"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn roles_read_what_they_write() {
+        for role in Role::ALL {
+            assert_eq!(role.to_string().parse(), Ok(role));
+            assert_eq!(serde_json::to_string(&role).ok(), Some(format!("\"{role}\"")));
+        }
+        assert!("Admin".parse::<Role>().is_err());
+    }
+}

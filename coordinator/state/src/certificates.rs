@@ -1,0 +1,55 @@
+//! Remembers the newest certificate of each worker, by its end.
+//!
+//! A worker may renew an expired certificate, because machines rest for longer than certificates last. An old copy of its disk
+//! must not be able to do so. So the log remembers the end of the newest certificate that each worker has *used*. A certificate
+//! that was never used does not count. Its answer may have been lost, and then the worker has only the one before.
+//!
+//! The leader decides which one is newer, and proposes the note (`lead::certificates::used_certificates`). This module only keeps it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tresor_vocabulary::ids::WorkerId;
+
+use super::State;
+use super::reply::{Refusal, Reply};
+use super::texts::check_batch;
+
+/// How long a node's certificate is valid. So a stolen disk is useful for at most a month, even if nobody asks the log. A node that
+/// was off during a holiday comes back by itself. With renewal at a third left, a cluster of a thousand nodes has 50 renewals a day.
+pub const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// The newest certificate that a worker used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Newest {
+    /// When it ends, Unix seconds.
+    pub ends: i64,
+}
+
+impl State {
+    /// When the newest certificate ends that a worker used, Unix seconds; none: it has used no other than its first.
+    pub fn newest_certificate(&self, worker: WorkerId) -> Option<i64> {
+        self.certificates.get(&worker).map(|newest| newest.ends)
+    }
+
+    pub(super) fn note_certificates(&mut self, used: &[(WorkerId, i64)]) -> Result<Reply, Refusal> {
+        check_batch("used", used)?;
+        let mut noted = 0;
+        for (worker, ends) in used {
+            // Somebody may have removed a worker since the leader looked.
+            if self.present_worker(*worker).is_ok() {
+                self.certificates.insert(*worker, Newest { ends: *ends });
+                noted += 1;
+            }
+        }
+        Ok(Reply::Changed(noted))
+    }
+
+    pub(super) fn check_certificates(&self) -> Result<(), String> {
+        let mut noted = self.certificates.iter();
+        match noted.find(|(worker, _)| self.present_worker(**worker).is_err()) {
+            Some((worker, _)) => Err(format!("a certificate is noted of worker {worker}, which is gone")),
+            None => Ok(()),
+        }
+    }
+}

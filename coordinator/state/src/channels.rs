@@ -1,0 +1,513 @@
+//! Channels of notifications: who gets messages, what was reported, and which messages wait.
+//!
+//! The leader decides what needs a message (`notify::decide`). One entry then records what was reported, and
+//! adds the messages. A message stays until a receiver accepts it or it is given up, so a new leader sends what is
+//! left. Its number follows from its entry, so a message that is sent twice has the same number.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use tresor_vocabulary::ids::{ItemId, MemberId, VaultId, WorkerId};
+
+use super::State;
+use super::entry::Time;
+use super::reply::{Refusal, Reply};
+use super::table::RowKey;
+use super::texts::{
+    LONG_LINE_MAX, check_batch, check_blob, check_count, check_label, check_line, check_long_line, check_name,
+};
+
+/// Channels of a cluster: each is a series of the metrics, and a request at a time of the leader.
+pub const CHANNELS_MAX: usize = 50;
+/// How many messages of a channel may wait: enough for a receiver that is away for a day, or half an hour of a cluster in trouble. The oldest go first.
+pub(crate) const WAITING_MAX: usize = 100;
+/// Things that a message names. It says how many more there are.
+pub const NOTES_MAX: usize = 50;
+/// Messages of one entry: all causes to all channels.
+pub const MESSAGES_MAX: usize = 256;
+const ADDRESSES_MAX: usize = 20;
+/// Vaults that a channel is for; of more, it is for all.
+const VAULTS_MAX: usize = 100;
+/// Longest sentence of a message, bytes: an error with its hint.
+pub const SENTENCE_MAX: usize = 600;
+
+/// Why somebody is told.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Cause {
+    /// Backups, restores or verifies failed for good, or a worker, coordinator or store is lost.
+    Failure,
+    /// What had failed, was late or damaged is as it should be again.
+    Recovery,
+    Late,
+    Finding,
+    /// The report of a day, or of a week.
+    Digest,
+}
+
+impl Cause {
+    pub const ALL: [Self; 5] = [Self::Failure, Self::Recovery, Self::Late, Self::Finding, Self::Digest];
+
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Failure => "failure",
+            Self::Recovery => "recovery",
+            Self::Late => "late",
+            Self::Finding => "finding",
+            Self::Digest => "digest",
+        }
+    }
+
+    pub fn read(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|cause| cause.text() == text)
+    }
+}
+
+/// Where messages go; what of it is secret is not here.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Target {
+    Webhook {
+        /// `https://host:port`, without the rest of the URL.
+        origin: String,
+    },
+    /// What Slack and those like it take.
+    Slack {
+        /// As of a webhook.
+        origin: String,
+    },
+    Email {
+        to: Vec<String>,
+        from: String,
+        /// `smtps://user@host:port`, without a password.
+        server: String,
+    },
+}
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Webhook { origin } => write!(f, "webhook {origin}"),
+            Self::Slack { origin } => write!(f, "slack {origin}"),
+            Self::Email { to, server, .. } => write!(f, "mail to {} by {server}", to.join(", ")),
+        }
+    }
+}
+
+/// When a channel gets a report of everything.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DigestSpec {
+    /// `daily 07:00`, `weekly mon 07:00`; read again by who leads.
+    pub schedule: String,
+    pub zone: String,
+}
+
+/// A channel as it was asked for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelSpec {
+    pub name: String,
+    pub target: Target,
+    /// What is told.
+    pub on: BTreeSet<Cause>,
+    /// Of which vaults; none: of all.
+    pub vaults: BTreeSet<VaultId>,
+    pub digest: Option<DigestSpec>,
+    /// URL, password, signing key and the console's address, wrapped by the cluster key.
+    pub secret: Vec<u8>,
+}
+
+/// Why a channel does not take messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelTrouble {
+    pub since: Time,
+    pub error: String,
+    pub attempts: u32,
+    pub next: Time,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Channel {
+    pub spec: ChannelSpec,
+    pub since: Time,
+    /// The log index that made it.
+    pub version: u64,
+    /// The digest's newest moment that was told, or passed before there was a channel.
+    pub digest_at: Time,
+    pub taken: u64,
+    /// Attempts that it did not take.
+    pub refused: u64,
+    /// Messages that were given up.
+    pub lost: u64,
+    pub taken_at: Option<Time>,
+    pub trouble: Option<ChannelTrouble>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ToldOf {
+    /// When, of a cause, anything was told last.
+    Cause(Cause),
+    Failing(ItemId),
+    Late(ItemId),
+    /// That a vault has damage.
+    Finding(VaultId),
+    /// The newest entry that told anything.
+    Newest,
+    /// That a worker is silent.
+    Worker(WorkerId),
+    /// That a coordinator is silent.
+    Coordinator(MemberId),
+    /// That a store of a vault is in danger.
+    Store(VaultId, u16),
+}
+
+impl ToldOf {
+    pub fn is_outage(self) -> bool {
+        matches!(self, Self::Worker(_) | Self::Coordinator(_) | Self::Store(..))
+    }
+}
+
+impl Telling {
+    /// Whether it names a worker, coordinator or store, which older forms do not know.
+    pub(super) fn is_of_outages(&self) -> bool {
+        self.told.iter().any(|(of, _)| of.is_outage())
+    }
+}
+
+impl RowKey for ToldOf {
+    fn to_bytes(&self) -> Vec<u8> {
+        let (kind, key) = match self {
+            Self::Cause(cause) => (0, vec![*cause as u8]),
+            Self::Failing(id) => (1, id.to_bytes()),
+            Self::Late(id) => (2, id.to_bytes()),
+            Self::Finding(id) => (3, id.to_bytes()),
+            Self::Newest => (4, Vec::new()),
+            Self::Worker(id) => (5, id.to_bytes()),
+            Self::Coordinator(id) => (6, id.to_bytes()),
+            Self::Store(vault, number) => (7, (*vault, u64::from(*number)).to_bytes()),
+        };
+        [vec![kind], key].concat()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (kind, key) = bytes.split_first()?;
+        match kind {
+            0 => match key {
+                [cause] => Cause::ALL.get(usize::from(*cause)).copied().map(Self::Cause),
+                _ => None,
+            },
+            1 => ItemId::from_bytes(key).map(Self::Failing),
+            2 => ItemId::from_bytes(key).map(Self::Late),
+            3 => VaultId::from_bytes(key).map(Self::Finding),
+            4 => key.is_empty().then_some(Self::Newest),
+            5 => WorkerId::from_bytes(key).map(Self::Worker),
+            6 => MemberId::from_bytes(key).map(Self::Coordinator),
+            7 => <(VaultId, u64)>::from_bytes(key)
+                .and_then(|(vault, number)| Some(Self::Store(vault, number.try_into().ok()?))),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Told {
+    pub at: Time,
+    /// Of a failure the job; of a finding the verify; of the newest entry its index.
+    pub number: u64,
+    /// Of a finding, the points that were harmed.
+    pub count: u64,
+}
+
+impl Told {
+    pub fn new(at: Time, number: u64, count: u64) -> Self {
+        Self { at, number, count }
+    }
+}
+
+/// What kind of thing a note is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Thing {
+    #[default]
+    Item,
+    Vault,
+    Worker,
+    Coordinator,
+    Store,
+}
+
+impl Thing {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Item => "item",
+            Self::Vault => "vault",
+            Self::Worker => "worker",
+            Self::Coordinator => "coordinator",
+            Self::Store => "store",
+        }
+    }
+
+    /// Whether it is a part of the cluster, and not something that it keeps.
+    pub fn is_infrastructure(self) -> bool {
+        !matches!(self, Self::Item | Self::Vault)
+    }
+}
+
+/// One thing that a message names.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Note {
+    pub thing: Thing,
+    pub name: String,
+    pub vault: String,
+    /// The policy's name; may be empty.
+    pub policy: String,
+    /// Since when it is so.
+    pub since: Time,
+    /// Its last good backup.
+    pub last_good: Option<Time>,
+    /// The job that tells more; 0: none.
+    pub job: u64,
+    /// Backups that failed in a row, or points that are harmed; 0 of a restore or a verify.
+    pub count: u64,
+    pub why: String,
+    /// What to do; may be empty.
+    pub hint: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    pub cause: Cause,
+    /// When it was decided.
+    pub at: Time,
+    pub notes: Vec<Note>,
+    /// How many more there are that it does not name.
+    pub more: u64,
+    /// Of a digest what is counted; of failures the restores and verifies among them.
+    pub counts: Vec<(String, u64)>,
+}
+
+/// A message that waits to be taken.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Parcel {
+    pub channel: String,
+    pub message: Message,
+    pub attempts: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Telling {
+    /// The newest entry that reported anything, as the proposer knew it. If there is a newer one, this is refused, so
+    /// that nothing is reported twice for one reason.
+    pub seen: u64,
+    /// What is to be remembered; none: forgotten.
+    pub told: Vec<(ToldOf, Option<Told>)>,
+    pub messages: Vec<(String, Message)>,
+    /// Channels whose digest was looked at, and its moment.
+    pub digests: Vec<(String, Time)>,
+}
+
+/// What came of an attempt to send.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SendOutcome {
+    Taken,
+    /// It was not, and is tried again.
+    Later {
+        /// Why, without secrets.
+        error: String,
+        next: Time,
+    },
+    /// It was not, and is given up.
+    Lost {
+        /// Why, without secrets.
+        error: String,
+        /// When the channel is tried again, with another message.
+        next: Time,
+    },
+}
+
+impl RowKey for String {
+    fn to_bytes(&self) -> Vec<u8> {
+        self.as_bytes().to_vec()
+    }
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::from_utf8(bytes.to_vec()).ok()
+    }
+}
+
+fn check_message(message: &Message) -> Result<(), Refusal> {
+    if message.notes.len() > NOTES_MAX || message.counts.len() > NOTES_MAX {
+        return Err(Refusal::invalid("messages", format!("name at most {NOTES_MAX} things")));
+    }
+    for note in &message.notes {
+        for text in [&note.name, &note.vault, &note.policy] {
+            check_line("messages", text)?;
+        }
+        for text in [&note.why, &note.hint] {
+            check_long_line("messages", text, SENTENCE_MAX)?;
+        }
+    }
+    message
+        .counts
+        .iter()
+        .try_for_each(|(word, _)| check_line("messages", word))
+}
+
+impl State {
+    /// The newest entry that told anything; 0: none.
+    pub fn told_newest(&self) -> u64 {
+        self.told.get(&ToldOf::Newest).map_or(0, |told| told.number)
+    }
+
+    fn check_channel(&self, spec: &ChannelSpec) -> Result<(), Refusal> {
+        check_name(&spec.name)?;
+        match &spec.target {
+            Target::Webhook { origin } | Target::Slack { origin } => check_label("url", origin)?,
+            Target::Email { to, from, server } => {
+                if to.is_empty() || to.len() > ADDRESSES_MAX {
+                    let rule = format!("must be 1 to {ADDRESSES_MAX} addresses");
+                    return Err(Refusal::invalid("email", rule));
+                }
+                to.iter().try_for_each(|to| check_label("email", to))?;
+                check_label("from", from)?;
+                check_label("smtp", server)?;
+            }
+        }
+        if spec.on.is_empty() {
+            return Err(Refusal::invalid("on", "must name something to tell"));
+        }
+        if spec.on.contains(&Cause::Digest) != spec.digest.is_some() {
+            return Err(Refusal::invalid("digest", "needs its time, and only a digest has one"));
+        }
+        if let Some(digest) = &spec.digest {
+            check_long_line("digest", &digest.schedule, LONG_LINE_MAX)?;
+            check_label("zone", &digest.zone)?;
+        }
+        check_count("vaults", spec.vaults.len(), VAULTS_MAX)?;
+        for vault in &spec.vaults {
+            self.vaults.known("vault", vault)?;
+        }
+        check_blob("secret", &spec.secret)
+    }
+
+    pub(super) fn add_channel(&mut self, index: u64, spec: &ChannelSpec) -> Result<Reply, Refusal> {
+        self.check_channel(spec)?;
+        if self.channels.contains(&spec.name) {
+            return Err(Refusal::exists("channel", &spec.name));
+        }
+        Refusal::check_room("channels of notifications", self.channels.len(), CHANNELS_MAX as u64)?;
+        let now = self.clock.now;
+        let row = Channel {
+            spec: spec.clone(),
+            since: now,
+            version: index,
+            digest_at: now,
+            taken: 0,
+            refused: 0,
+            lost: 0,
+            taken_at: None,
+            trouble: None,
+        };
+        self.channels.insert(spec.name.clone(), row);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn remove_channel(&mut self, name: &str) -> Result<Reply, Refusal> {
+        if self.channels.remove(&name.to_owned()).is_none() {
+            return Err(Refusal::missing("channel", name));
+        }
+        self.outbox.retain(|_, parcel| parcel.channel != name);
+        if self.channels.is_empty() {
+            // Nobody hears when these problems end. The next new channel hears what is wrong then.
+            self.told.retain(|of, _| *of == ToldOf::Newest);
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn tell(&mut self, index: u64, telling: &Telling) -> Result<Reply, Refusal> {
+        if telling.seen != self.told_newest() {
+            return Err(Refusal::fenced("something was told meanwhile: look again"));
+        }
+        check_batch("told", &telling.told)?;
+        check_count("messages", telling.messages.len(), MESSAGES_MAX)?;
+        for (_, message) in &telling.messages {
+            check_message(message)?;
+        }
+        if self.channels.is_empty() {
+            return Err(Refusal::held("there is no channel"));
+        }
+        for (of, told) in &telling.told {
+            let is_there = match of {
+                ToldOf::Failing(item) | ToldOf::Late(item) => self.items.contains(item),
+                ToldOf::Finding(vault) | ToldOf::Store(vault, _) => self.vaults.contains(vault),
+                ToldOf::Cause(_) | ToldOf::Worker(_) | ToldOf::Coordinator(_) => true,
+                ToldOf::Newest => false,
+            };
+            match told {
+                Some(told) if is_there => self.told.insert(*of, *told),
+                // Forget the things that no longer exist.
+                _ => self.told.remove(of),
+            };
+        }
+        self.told.insert(ToldOf::Newest, Told::new(self.clock.now, index, 0));
+        for (channel, at) in &telling.digests {
+            self.channels
+                .change(channel, |row| row.digest_at = row.digest_at.max(*at));
+        }
+        for (place, (channel, message)) in (0u64..).zip(&telling.messages) {
+            if !self.channels.contains(channel) {
+                continue;
+            }
+            let waiting = self.outbox.iter().filter(|(_, parcel)| parcel.channel == *channel);
+            let waiting: Vec<u64> = waiting.map(|(number, _)| *number).collect();
+            if waiting.len() >= WAITING_MAX {
+                self.outbox.remove(&waiting[0]);
+                self.channels.change(channel, |row| row.lost += 1);
+            }
+            let parcel = Parcel {
+                channel: channel.clone(),
+                message: message.clone(),
+                attempts: 0,
+            };
+            // Entries come one after another, so their numbers never overlap.
+            self.outbox.insert(index * MESSAGES_MAX as u64 + place, parcel);
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn note_sent(&mut self, number: u64, outcome: &SendOutcome) -> Result<Reply, Refusal> {
+        let channel = self.outbox.known("message", &number)?.channel.clone();
+        let now = self.clock.now;
+        if let SendOutcome::Later { error, .. } | SendOutcome::Lost { error, .. } = outcome {
+            check_long_line("error", error, SENTENCE_MAX)?;
+        }
+        match outcome {
+            SendOutcome::Taken | SendOutcome::Lost { .. } => drop(self.outbox.remove(&number)),
+            SendOutcome::Later { .. } => self.outbox.change(&number, |parcel| parcel.attempts += 1),
+        }
+        let Some(row) = self.channels.get_mut(&channel) else {
+            return Ok(Reply::Done);
+        };
+        match outcome {
+            SendOutcome::Taken => {
+                row.taken += 1;
+                row.taken_at = Some(now);
+                row.trouble = None;
+            }
+            SendOutcome::Later { error, next } | SendOutcome::Lost { error, next } => {
+                row.refused += 1;
+                row.lost += u64::from(matches!(outcome, SendOutcome::Lost { .. }));
+                let before = row.trouble.take();
+                row.trouble = Some(ChannelTrouble {
+                    since: before.as_ref().map_or(now, |trouble| trouble.since),
+                    error: error.clone(),
+                    attempts: before.map_or(0, |trouble| trouble.attempts).saturating_add(1),
+                    next: *next,
+                });
+            }
+        }
+        Ok(Reply::Done)
+    }
+
+    /// The receiver is there again, and what waits need not: until another message is not taken, nothing is wrong with the channel.
+    pub(super) fn note_tested(&mut self, name: &str) -> Result<Reply, Refusal> {
+        self.channels.known("channel", &name.to_owned())?;
+        self.channels.change(&name.to_owned(), |row| row.trouble = None);
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,253 @@
+//! Machines that are backed up as they were at one moment, and what is noted of points that machines have.
+//!
+//! A policy says whether its machines belong together. The leader then makes one job for those on one host, and all jobs of a group name the same moment
+//! (`lead::moments` has how they meet). A job of several machines may end with points of some of them: then it goes on with the others.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, PolicyId, SessionId, VaultId};
+
+use super::command::{CommittedPoint, Failure, JobSpec, Made, PolicySpec, Work};
+use super::entry::Time;
+use super::machines::Hold;
+use super::reply::{Refusal, Reply};
+use super::rows::Item;
+use super::texts::{cleaned, cleaned_lines};
+use super::{POINTS_MAX, State};
+
+/// Machines of one job: all of them are held while their backups begin.
+pub const TOGETHER_MAX: usize = 64;
+
+/// How the machines of a policy are held, so that their points are those of one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Together {
+    /// As each machine's item says, and standing still where that says nothing.
+    Freeze,
+    /// All stand still.
+    Suspend,
+}
+
+impl Together {
+    /// Both ways.
+    pub const ALL: [Self; 2] = [Self::Freeze, Self::Suspend];
+
+    /// Its word in messages.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Freeze => "freeze",
+            Self::Suspend => "suspend",
+        }
+    }
+
+    /// How a machine is held that its item holds like this by itself.
+    pub fn hold(self, own: Hold) -> Hold {
+        match (self, own) {
+            (Self::Freeze, Hold::Freeze) => Hold::Freeze,
+            // One that writes on would not show the moment of the others.
+            _ => Hold::Suspend,
+        }
+    }
+}
+
+/// What is noted of a point, where there is something to say.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Note {
+    /// Why it is not more consistent; empty: nothing is missing.
+    pub less: Box<str>,
+    /// The moment that it shares with others; 0: none.
+    pub moment: u64,
+    /// The lease under which a job of several machines made it. 0: the job had one machine, and says itself which point it made. The log sets this.
+    pub lease: Epoch,
+    /// What else there is to say, a line each: which disks were read in full, and why; and which are not in the point.
+    pub more: Box<str>,
+}
+
+/// The point of a machine.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MachinePoint {
+    /// Its item.
+    pub item: ItemId,
+    /// The point.
+    pub point: CommittedPoint,
+    /// What is noted of it.
+    pub note: Note,
+    /// All disks were read in full.
+    pub read_all: bool,
+    /// The record of changes had called something unchanged that was not.
+    pub lied: bool,
+}
+
+/// What became of the machines of a job.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MachinesDone {
+    /// Those with a point: at least one.
+    pub made: Vec<MachinePoint>,
+    /// The others.
+    pub failed: Vec<(ItemId, Failure)>,
+    /// When the job goes on with the others; none: they have failed for good.
+    pub retry_at: Option<Time>,
+    /// What all of it took.
+    pub counts: Counts,
+}
+
+impl State {
+    /// The policy with whose machines an item is backed up at one moment; none: it is backed up by itself.
+    pub fn group_of(&self, id: ItemId, item: &Item) -> Option<PolicyId> {
+        let policy = item.spec.policy.filter(|policy| self.together.contains(policy))?;
+        self.machines.contains(&id).then_some(policy)
+    }
+
+    /// Makes a policy, or changes it as a whole, and says whether its machines belong together.
+    pub(super) fn set_together(
+        &mut self,
+        index: u64,
+        id: PolicyId,
+        version: Option<u64>,
+        spec: &PolicySpec,
+        together: Option<Together>,
+    ) -> Result<Reply, Refusal> {
+        let reply = match version {
+            None => self.create_policy(index, id, spec)?,
+            Some(version) => self.update_policy(index, id, version, spec)?,
+        };
+        self.together.remove(&id);
+        if let Some(together) = together {
+            self.together.insert(id, together);
+        }
+        Ok(reply)
+    }
+
+    /// Checks the machines of a job that is to back up several.
+    pub(super) fn check_together(&self, items: &[ItemId], spec: &JobSpec) -> Result<(), Refusal> {
+        let distinct: BTreeSet<_> = items.iter().collect();
+        if items.is_empty() || items.len() > TOGETHER_MAX || distinct.len() != items.len() {
+            let rule = format!("must name 1 to {TOGETHER_MAX} items, each once");
+            return Err(Refusal::invalid("items", rule));
+        }
+        for item in items {
+            self.check_backup(*item, spec)?;
+            if !self.machines.contains(item) {
+                return Err(Refusal::invalid("items", format!("item {item} is no machine")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the report of a job names each of its machines once, and points that may count. Nothing is changed.
+    pub(super) fn check_machines_done(
+        &self,
+        index: u64,
+        (vault, session): (VaultId, SessionId),
+        work: &Work,
+        done: &MachinesDone,
+    ) -> Result<(), Refusal> {
+        let moment = match work {
+            Work::Together { moment, .. } => *moment,
+            _ => 0,
+        };
+        let told = done.made.iter().map(|made| made.item);
+        let told: Vec<ItemId> = told.chain(done.failed.iter().map(|(item, _)| *item)).collect();
+        let distinct: BTreeSet<ItemId> = told.iter().copied().collect();
+        let asked: BTreeSet<ItemId> = work.items().iter().copied().collect();
+        if done.made.is_empty() || told.len() != distinct.len() || distinct != asked {
+            let rule = "must name each machine of the job once, and have a point of at least one";
+            return Err(Refusal::invalid("machines", rule));
+        }
+        let points: BTreeSet<PointId> = done.made.iter().map(|made| made.point.point).collect();
+        if points.len() != done.made.len() {
+            return Err(Refusal::invalid("point", "must be drawn for each machine"));
+        }
+        Refusal::check_room("points", self.points.len() + points.len() - 1, POINTS_MAX)?;
+        for made in &done.made {
+            if made.note.moment != 0 && made.note.moment != moment {
+                return Err(Refusal::invalid("moment", "is not the job's"));
+            }
+            self.check_commit(index, vault, session, &made.point)?;
+        }
+        Ok(())
+    }
+
+    /// Shows the points of machines, after they were checked.
+    pub(super) fn take_machines(&mut self, work: &Work, (started, lease): (Time, Epoch), done: &MachinesDone) {
+        let now = self.clock.now;
+        let keep_until = match work {
+            Work::Backup { keep_until, .. } => *keep_until,
+            _ => None,
+        };
+        for made in &done.made {
+            self.commit_point(made.item, keep_until, started, &made.point);
+            let note = Note {
+                less: cleaned(&made.note.less).into(),
+                moment: made.note.moment,
+                lease: match work {
+                    Work::Together { .. } => lease,
+                    _ => Epoch::default(),
+                },
+                more: cleaned_lines(&made.note.more).into(),
+            };
+            if note != Note::default() {
+                self.notes.insert(made.point.point, note);
+            }
+            if let Some(machine) = self.machines.get_mut(&made.item) {
+                machine.since_full = match made.read_all {
+                    true => 0,
+                    false => machine.since_full.saturating_add(1),
+                };
+                if made.lied {
+                    machine.distrusted.get_or_insert(now);
+                }
+            }
+        }
+    }
+
+    /// Notes in a job of several machines which of them have their points.
+    pub(super) fn note_made(&mut self, id: JobId, done: &MachinesDone) {
+        self.change_job(id, |job| {
+            if let Work::Together { made, .. } = &mut job.spec.work {
+                made.extend(done.made.iter().map(|machine| Made {
+                    item: machine.item,
+                    bytes_logical: machine.point.counts.bytes_logical,
+                    bytes_read: machine.point.counts.bytes_read,
+                    bytes_new: machine.point.counts.bytes_new,
+                    bytes_stored: machine.point.counts.bytes_stored,
+                }));
+            }
+        });
+    }
+
+    /// Has a job go on with the machines that have no point yet, after those of the others count.
+    pub(super) fn go_on_with_failed(&mut self, id: JobId, done: &MachinesDone) {
+        let Some((_, failure)) = done.failed.first() else {
+            return;
+        };
+        let failed: BTreeSet<ItemId> = done.failed.iter().map(|(item, _)| *item).collect();
+        self.change_job(id, |job| {
+            job.counts += done.counts;
+            if let Work::Together { items, .. } = &mut job.spec.work {
+                items.retain(|item| failed.contains(item));
+            }
+        });
+        self.end_attempt(id, Some(&failure.short()), done.retry_at);
+        // Where that was the last try, each of them has a reason of its own.
+        for (item, failure) in &done.failed {
+            if let Some(item) = self.items.get_mut(item)
+                && let Some(last) = item.last_failure.as_mut().filter(|last| last.job == id)
+            {
+                last.failure = failure.short();
+            }
+        }
+    }
+
+    /// Checks what must hold of groups and notes.
+    pub(super) fn check_groups(&self) -> Result<(), String> {
+        if let Some((id, _)) = self.together.iter().find(|(id, _)| !self.policies.contains(id)) {
+            return Err(format!("policy {id} holds machines together, and is gone"));
+        }
+        match self.notes.iter().find(|(id, _)| !self.points.contains(id)) {
+            Some((id, _)) => Err(format!("something is noted of point {id}, which is gone")),
+            None => Ok(()),
+        }
+    }
+}

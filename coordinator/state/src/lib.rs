@@ -1,0 +1,656 @@
+//! The state of the control plane, as a pure value. The log's entries are applied to it one after another. Coordinators
+//! that applied the same entries have the same state.
+//!
+//! [`State::apply`] uses no clock and no random numbers, and visits rows only in the order of their keys. Everything else that it needs is in the entry. It
+//! returns an answer. [`State::take_changes`] returns the changed rows, which are stored in one batch with the entry's index. A restart loads the rows.
+//!
+//! Read `entry` and `command` for the requests, `rows` for the data, and `reply` for the answers. Then read `jobs` and
+//! `leases`, which make sure that nothing completes twice. `invariants` lists what is always true.
+#![allow(missing_docs, reason = "inner crate")]
+
+pub mod archive;
+pub mod command;
+pub mod entry;
+pub mod error;
+pub mod reply;
+pub mod rows;
+pub mod table;
+
+mod actors;
+mod admission;
+mod adopt;
+mod answers;
+mod audit;
+pub mod certificates;
+pub mod channels;
+mod clock;
+mod cluster;
+pub mod conditions;
+mod cycles;
+mod dates;
+mod deleted;
+pub mod examined;
+mod extract;
+pub mod groups;
+mod hosts;
+pub(crate) mod invariants;
+mod items;
+mod jobs;
+mod keys;
+mod leases;
+mod left_out;
+pub mod limits;
+pub mod logs;
+pub mod machines;
+mod mains;
+mod nodes;
+mod outcome;
+pub mod owed;
+mod places;
+mod points;
+mod policies;
+pub mod queue;
+mod refound;
+mod removals;
+pub mod rules;
+mod slots;
+pub mod stores;
+mod subject;
+pub mod sweeps;
+mod swept;
+mod texts;
+mod tokens;
+mod vaults;
+mod views;
+pub mod visits;
+mod work;
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
+use tresor_vocabulary::ids::{
+    ItemId, JobId, MachineId, MemberId, PointId, PolicyId, SessionId, TokenId, VaultId, WorkerId,
+};
+
+use certificates::Newest;
+use channels::{Channel, Parcel, Told, ToldOf};
+use command::Command;
+use conditions::Conditions;
+use entry::{Actor, Entry, Time};
+use error::LoadError;
+use examined::Examined;
+use groups::{Note, Together};
+use limits::{Limit, LimitSubject};
+use machines::{Declined, Machine};
+use owed::Owed;
+use reply::Refusal;
+use rows::{
+    Answered, Audited, Cluster, GivenUp, Item, Job, Marks, Member, Point, Policy, Session, Slot, Token, Vault, Worker,
+};
+use rules::Rule;
+use stores::Stores;
+use sweeps::{Forgotten, Sweep};
+use table::{RowChange, Table};
+use views::Views;
+use visits::Visit;
+
+pub use extract::RowOf;
+pub use points::UNDO_MS;
+pub use refound::{FOUNDED_AGAIN, Refounding};
+pub use reply::Reply;
+pub use slots::SLOTS;
+pub use subject::Subject;
+pub use texts::BATCH_MAX;
+
+/// The form of entries before the log said otherwise.
+const FIRST_FORM: u16 = 1;
+/// Points of a cluster: 3 million are about 800 MB of memory, with what finds them (`tests/memory.rs`).
+pub const POINTS_MAX: u64 = 3_000_000;
+/// Items of a cluster, those included of which only points are left.
+pub const ITEMS_MAX: u64 = 200_000;
+/// Points that are given up and not forgotten. A full list stops further ones; it never drops old ones, whose chunks may be going.
+pub const GIVEN_UP_MAX: usize = 1_000_000;
+/// Jobs that wait or run: a job for every item, twice.
+pub const OPEN_JOBS_MAX: u64 = 2 * ITEMS_MAX;
+/// Ended jobs that are remembered: the oldest go first.
+pub const ENDED_JOBS_MAX: usize = 100_000;
+/// Attempts of a job that are remembered.
+pub const ATTEMPTS_KEPT: usize = 8;
+/// Jobs that a worker does apart at the same time: each may need 256 MiB, and one that opens files more.
+pub const APART_MAX: u64 = 16;
+/// Vaults and policies of a cluster.
+pub const VAULTS_MAX: u64 = 1000;
+/// Workers and coordinators, those included that are gone.
+pub const NODES_MAX: u64 = 10_000;
+/// Tokens, those included that were ended.
+pub const TOKENS_MAX: u64 = 10_000;
+/// Entries of the audit trail that are kept in the state: the oldest go first, and the chain begins at the oldest kept.
+pub const AUDIT_MAX: usize = 100_000;
+/// Answers that are remembered for changes sent again.
+pub const ANSWERS_MAX: usize = 50_000;
+/// How long an answer is remembered at most, milliseconds: a client repeats for minutes, not for days.
+pub const ANSWERS_MS: i64 = 24 * 3600 * 1000;
+
+/// All that the control plane knows.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct State {
+    cluster: Table<(), Cluster>,
+    marks: Table<(), Marks>,
+    members: Table<MemberId, Member>,
+    vaults: Table<VaultId, Vault>,
+    policies: Table<PolicyId, Policy>,
+    items: Table<ItemId, Item>,
+    points: Table<PointId, Point>,
+    given_up: Table<PointId, GivenUp>,
+    jobs: Table<JobId, Job>,
+    workers: Table<WorkerId, Worker>,
+    sessions: Table<SessionId, Session>,
+    slots: Table<u16, Slot>,
+    tokens: Table<TokenId, Token>,
+    audit: Table<u64, Audited>,
+    answers: Table<u64, Answered>,
+    limits: Table<LimitSubject, Limit>,
+    channels: Table<String, Channel>,
+    outbox: Table<u64, Parcel>,
+    told: Table<ToldOf, Told>,
+    examined: Table<VaultId, Examined>,
+    certificates: Table<WorkerId, Newest>,
+    /// Of items that are machines.
+    machines: Table<ItemId, Machine>,
+    declined: Table<MachineId, Declined>,
+    rules: Table<String, Rule>,
+    notes: Table<PointId, Note>,
+    /// Of policies whose machines belong together.
+    together: Table<PolicyId, Together>,
+    /// Of vaults in which a cycle has begun.
+    sweeps: Table<VaultId, Sweep>,
+    /// Requests to delete the data of removed points soon, by the entry that made them.
+    forgotten: Table<u64, Forgotten>,
+    /// Of vaults that lie in several places.
+    stores: Table<VaultId, Stores>,
+    /// What a store of a vault lacks, by the entry that made it count.
+    owed: Table<(VaultId, u64), Owed>,
+    /// Stores that have no manifest any more of a point that is given up.
+    deleted: Table<PointId, Vec<u16>>,
+    /// Browsers that are signed in.
+    visits: Table<TokenId, Visit>,
+    /// Where items were backed up last whose jobs are forgotten, or soon will be.
+    hosts: Table<ItemId, String>,
+    /// Stores that lack a point because copies left it out.
+    left_out: Table<(VaultId, PointId), Vec<u16>>,
+    /// What workers have found out about the stores of vaults.
+    conditions: Table<VaultId, Conditions>,
+    /// When a person confirmed that the cluster key has a copy.
+    key_copy: Table<(), Time>,
+    /// Which logs of attempts the disk has.
+    logs: logs::Logs,
+    /// What is computed from the rows.
+    views: Views,
+    /// The rows' own clock, kept beside the table so that every entry need not write it twice.
+    clock: Marks,
+}
+
+/// Numbers of tables are below this. That of the logs of attempts is one of them, and has its rows on disks alone.
+const TABLES: u8 = 37;
+
+/// Runs `$body` for every table of a state (`[&]` or `[&mut]`) with its number. A number is never given to another table.
+macro_rules! each_table {
+    ([$($borrow:tt)+] $state:expr, |$table:ident, $number:ident| $body:expr) => {
+        each_table!(@each [$($borrow)+] $state, $table, $number, $body,
+            (0, cluster) (1, marks) (2, members) (3, vaults) (4, policies) (5, items) (6, points) (7, given_up) (8, jobs) (9, workers)
+            (10, sessions) (11, slots) (12, tokens) (13, audit) (14, answers) (15, limits)
+            (16, channels) (17, outbox) (18, told) (20, examined) (21, certificates)
+            (22, machines) (23, declined) (24, rules) (25, notes) (26, together)
+            (27, sweeps) (28, forgotten) (29, stores) (30, owed) (31, deleted)
+            (32, visits) (33, hosts) (34, left_out) (35, conditions) (36, key_copy))
+    };
+    (@each $borrow:tt $state:expr, $table:ident, $number:ident, $body:expr, $(($n:literal, $field:ident))*) => {
+        $({
+            let $number: u8 = $n;
+            let $table = each_table!(@field $borrow $state.$field);
+            $body
+        })*
+    };
+    (@field [$($borrow:tt)+] $field:expr) => { $($borrow)+ $field };
+}
+
+impl State {
+    /// Loads what [`Self::take_changes`] gave, in any order.
+    pub fn load(rows: impl IntoIterator<Item = (u8, Vec<u8>, Vec<u8>)>) -> Result<Self, LoadError> {
+        let mut state = Self::default();
+        for (number, key, value) in rows {
+            if number == logs::LOGS_TABLE {
+                state.logs.load(&key, &value)?;
+                continue;
+            }
+            let mut found = false;
+            each_table!([&mut] state, |table, n| if n == number {
+                table.load(number, &key, &value)?;
+                found = true;
+            });
+            if !found {
+                return Err(LoadError::Table(number));
+            }
+        }
+        state.clock = state.marks.get(&()).cloned().unwrap_or_default();
+        state.views = Views::of(&state);
+        Ok(state)
+    }
+
+    /// Applies one entry. What is refused changes nothing but the clock and the audit trail.
+    ///
+    /// # Panics
+    /// When `index` is not greater than that of every entry before: the numbers of jobs, leases and sessions rest on it.
+    pub fn apply(&mut self, index: u64, entry: &Entry) -> Reply {
+        assert!(
+            index > self.clock.applied,
+            "entry {index} comes after entry {} of the log: each is applied once, in order",
+            self.clock.applied
+        );
+        self.clock.applied = index;
+        self.clock.now = self.clock.now.max(entry.now);
+        if let Some(reply) = entry.key.and_then(|key| self.remembered(key, &entry.command)) {
+            self.keep_clock();
+            return reply;
+        }
+        let what = audit::Described::of(self, entry);
+        let reply = match self.decide(index, entry) {
+            Ok(reply) => reply,
+            Err(refusal) => Reply::Refused(refusal),
+        };
+        if let Some(what) = what {
+            self.remember(what, &entry.actor, &reply);
+        }
+        if let (Some(key), false) = (entry.key, matches!(reply, Reply::Refused(_))) {
+            self.remember_answer(key, &entry.command, reply.clone());
+        }
+        self.keep_clock();
+        #[cfg(debug_assertions)]
+        self.assert_invariants(index);
+        reply
+    }
+
+    fn keep_clock(&mut self) {
+        self.marks.insert((), self.clock.clone());
+    }
+
+    /// Makes the change or refuses it: every refusal comes before the first change.
+    fn decide(&mut self, index: u64, entry: &Entry) -> Result<Reply, Refusal> {
+        let actor = &entry.actor;
+        match &entry.command {
+            Command::Found(founding) => return self.found(index, founding),
+            _ if self.cluster.is_empty() => return Err(Refusal::held("the cluster does not exist yet")),
+            _ => self.check_actor(entry)?,
+        }
+        match &entry.command {
+            Command::Found(_) => unreachable!("decided above"),
+            Command::RaiseVersion { to } => self.raise_version(*to),
+            Command::StopExpiry { step } => self.stop_expiry(*step),
+            Command::ConfirmClock => self.confirm_clock(),
+            Command::AddMember(spec) => self.add_member(index, spec),
+            Command::RemoveMember { member } => self.remove_member(*member),
+            Command::AddVault(spec) => self.add_vault(index, actor, spec),
+            Command::RemoveVault { vault } => self.remove_vault(*vault),
+            Command::CreatePolicy { policy, spec } => self.create_policy(index, *policy, spec),
+            Command::UpdatePolicy { policy, version, spec } => self.update_policy(index, *policy, *version, spec),
+            Command::RemovePolicy { policy } => self.remove_policy(*policy),
+            Command::Protect { item, spec, also } => self.protect(index, *item, spec, *also, None),
+            Command::UpdateItem { item, version, spec } => self.update_item(index, *item, *version, spec, false),
+            Command::Unprotect { item } => self.unprotect(*item),
+            Command::Hold { point, reason } => self.hold(*point, reason),
+            Command::Release { point } => self.release(*point),
+            Command::HidePoints { points, by_retention } => self.hide_points(points, *by_retention),
+            Command::ShowPoint { point } => self.show_point(*point),
+            Command::GiveUpPoints { points } => self.give_up_points(points),
+            Command::AdoptPoints { vault, points } => self.adopt_points(*vault, points),
+            Command::Enqueue(spec) => self.enqueue(index, actor, spec),
+            Command::Lease { job, worker, life } => self.lease(index, *job, *worker, *life),
+            Command::ExpireLease { job, epoch, retry_at } => self.expire_lease(actor, *job, *epoch, *retry_at),
+            Command::Complete(completion) => self.complete(index, actor, completion),
+            Command::Fail {
+                job,
+                epoch,
+                failure,
+                retry_at,
+            } => self.fail(actor, *job, *epoch, failure, *retry_at),
+            Command::Cancel { job } => self.cancel(*job),
+            Command::Retry { job } => self.retry(*job),
+            Command::AddWorker(spec) => self.add_worker(index, spec),
+            Command::Register {
+                worker,
+                life,
+                facts,
+                kept_life,
+            } => self.register(index, *worker, *life, facts, *kept_life),
+            Command::Drain { worker, drained } => self.drain(*worker, *drained),
+            Command::RemoveWorker { worker } => self.remove_worker(index, *worker),
+            Command::GrantSlots { seen, grants } => self.grant_slots(index, *seen, grants),
+            Command::ReportFindings { vault, harmed } => self.report_findings(index, *vault, harmed),
+            Command::CreateApiToken(spec) => self.create_api_token(spec),
+            Command::CreateJoinToken(spec) => self.create_join_token(spec),
+            Command::RevokeToken { token } => self.revoke_token(*token),
+            Command::Note { .. } => Ok(Reply::Done),
+            Command::SetLimit { subject, rule } => self.set_limit(index, subject, rule),
+            Command::RemoveLimit { subject, windows } => self.remove_limit(index, subject, windows.as_deref()),
+            Command::AddChannel(spec) => self.add_channel(index, spec),
+            Command::RemoveChannel { name } => self.remove_channel(name),
+            Command::Tell(telling) => self.tell(index, telling),
+            Command::NoteSent { message, outcome } => self.note_sent(*message, outcome),
+            Command::KeepLog { job, epoch, log } => self.keep_log(actor, *job, *epoch, log),
+            Command::NoteTested { channel } => self.note_tested(channel),
+            Command::NoteCertificates { used } => self.note_certificates(used),
+            Command::TurnClockBack { to } => self.turn_clock_back(*to),
+            Command::DatePoints { points } => self.date_points(points),
+            Command::MoveVault { vault, url } => self.move_vault(*vault, url),
+            Command::BelieveClock => self.believe_clock(),
+            Command::ProtectMachine {
+                item,
+                spec,
+                machine,
+                also,
+            } => self.protect_machine(index, actor, *item, spec, machine, *also),
+            Command::SetMachine {
+                item,
+                version,
+                spec,
+                machine,
+            } => self.set_machine(index, *item, *version, spec, machine),
+            Command::SetTogether {
+                policy,
+                version,
+                spec,
+                together,
+            } => self.set_together(index, *policy, *version, spec, *together),
+            Command::AddRule { name, spec } => self.add_rule(index, name, spec),
+            Command::RemoveRule { name } => self.remove_rule(name),
+            Command::DeclineMachine { machine, item } => self.decline_files(*machine, *item),
+            Command::BeginSweep { vault, spec } => self.begin_sweep(index, *vault, spec),
+            Command::EndSweep { vault, begin, why } => self.end_sweep(index, *vault, *begin, why),
+            Command::CountList { vault, begin } => self.count_list(index, *vault, *begin),
+            Command::SetSweeping { vault, paused, min_age } => self.set_sweeping(*vault, *paused, *min_age),
+            Command::ForgetPoints { vault, points } => self.forget_points(index, actor, *vault, points),
+            Command::DropGivenUp { vault, points } => self.drop_given_up(*vault, points),
+            Command::LosePoints { vault, points } => self.lose_points(*vault, points),
+            Command::AddStore { vault, spec } => self.add_store(*vault, spec),
+            Command::SetStore { vault, store, change } => self.set_store(*vault, *store, *change),
+            Command::RemoveStore {
+                vault,
+                store,
+                deletes,
+                is_lost,
+            } => self.remove_store(*vault, *store, (*deletes, *is_lost)),
+            Command::TurnStores { vault, to, waits } => self.turn_stores(*vault, to, *waits),
+            Command::DoubtStore {
+                vault,
+                store,
+                why,
+                damage,
+            } => self.doubt_store(*vault, *store, why, damage),
+            Command::NoteDeleted { vault, store, points } => self.note_deleted(*vault, *store, points),
+            Command::NoteCopied { job, epoch, copied } => self.note_copied(index, actor, (*job, *epoch), copied),
+            Command::SetLeast { vault, least } => self.set_least(*vault, *least),
+            Command::StartVisit(spec) => self.start_visit(actor, spec),
+            Command::EndVisit { visit } => Ok(self.end_visit(*visit)),
+            Command::NoteHosts { hosts } => self.note_hosts(hosts),
+            Command::LeaveOut { job, epoch, points } => self.leave_out(actor, (*job, *epoch), points),
+            Command::NoteStore { vault, store, finding } => self.note_store(*vault, *store, finding),
+            Command::ConfirmKeyCopy => {
+                self.key_copy.insert((), self.clock.now);
+                Ok(Reply::Done)
+            }
+        }
+    }
+
+    /// The rows that changed since the last call, as they are stored.
+    pub fn take_changes(&mut self) -> Vec<RowChange> {
+        let mut changes = Vec::new();
+        each_table!([&mut] self, |table, n| table.collect_changes(n, &mut changes));
+        self.logs.collect_changes(&mut changes);
+        changes
+    }
+
+    /// How many rows there are, without logs of attempts.
+    pub fn rows_count(&self) -> usize {
+        let mut count = 0;
+        each_table!([&] self, |table, _number| count += table.len());
+        count
+    }
+
+    /// Every row as it is stored, in order of table and key, without logs of attempts, which are not here. They are encoded one by one, since all of them
+    /// together are as much again as the state.
+    pub fn each_row(&self, mut take: impl FnMut(RowChange)) {
+        each_table!([&] self, |table, n| table.all(n).for_each(&mut take));
+    }
+
+    /// As [`Self::each_row`].
+    pub fn all_rows(&self) -> Vec<RowChange> {
+        let mut rows = Vec::new();
+        self.each_row(|row| rows.push(row));
+        rows
+    }
+
+    /// The rows alone, to be read from while the state goes on. Costs a copy of all of them, and nothing of what is computed from them.
+    fn copy_of_rows(&self) -> Self {
+        Self {
+            cluster: self.cluster.clone(),
+            marks: self.marks.clone(),
+            members: self.members.clone(),
+            vaults: self.vaults.clone(),
+            policies: self.policies.clone(),
+            items: self.items.clone(),
+            points: self.points.clone(),
+            given_up: self.given_up.clone(),
+            jobs: self.jobs.clone(),
+            workers: self.workers.clone(),
+            sessions: self.sessions.clone(),
+            slots: self.slots.clone(),
+            tokens: self.tokens.clone(),
+            audit: self.audit.clone(),
+            answers: self.answers.clone(),
+            limits: self.limits.clone(),
+            channels: self.channels.clone(),
+            outbox: self.outbox.clone(),
+            told: self.told.clone(),
+            examined: self.examined.clone(),
+            certificates: self.certificates.clone(),
+            machines: self.machines.clone(),
+            declined: self.declined.clone(),
+            rules: self.rules.clone(),
+            notes: self.notes.clone(),
+            together: self.together.clone(),
+            sweeps: self.sweeps.clone(),
+            forgotten: self.forgotten.clone(),
+            stores: self.stores.clone(),
+            owed: self.owed.clone(),
+            deleted: self.deleted.clone(),
+            visits: self.visits.clone(),
+            hosts: self.hosts.clone(),
+            left_out: self.left_out.clone(),
+            conditions: self.conditions.clone(),
+            key_copy: self.key_copy.clone(),
+            logs: logs::Logs::default(),
+            views: Views::default(),
+            clock: self.clock.clone(),
+        }
+    }
+
+    /// Rows of a table after a key, in order, until so many bytes are reached.
+    fn rows_after(&self, table: u8, key: Option<&[u8]>, bytes_max: usize) -> Vec<RowChange> {
+        let mut rows = Vec::new();
+        each_table!([&] self, |rows_of, n| if n == table {
+            rows = rows_of.after(n, key, bytes_max);
+        });
+        rows
+    }
+
+    /// A hash of all rows: equal states have equal ones.
+    pub fn digest(&self) -> [u8; 32] {
+        let mut hasher = blake3::Hasher::new();
+        self.each_row(|row| {
+            let value = row.value.unwrap_or_default();
+            hasher.update(&[row.table]);
+            for part in [&row.key, &value] {
+                hasher.update(&(part.len() as u64).to_le_bytes());
+                hasher.update(part);
+            }
+        });
+        *hasher.finalize().as_bytes()
+    }
+}
+
+impl State {
+    /// The cluster, once it is founded.
+    pub fn cluster(&self) -> Option<&Cluster> {
+        self.cluster.get(&())
+    }
+
+    /// Whether a person has confirmed that the cluster key has a copy.
+    pub fn has_key_copy(&self) -> bool {
+        !self.key_copy.is_empty()
+    }
+
+    /// As [`Command::ConfirmKeyCopy`], without an entry that would shift the numbers of a story.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn assume_key_copy(&mut self) {
+        self.key_copy.insert((), self.clock.now);
+    }
+
+    /// The clock, the versions and what else changes with every entry.
+    pub fn marks(&self) -> &Marks {
+        &self.clock
+    }
+
+    /// The cluster's clock.
+    pub fn now(&self) -> Time {
+        self.clock.now
+    }
+
+    /// Coordinators.
+    pub fn members(&self) -> &Table<MemberId, Member> {
+        &self.members
+    }
+
+    /// Vaults.
+    pub fn vaults(&self) -> &Table<VaultId, Vault> {
+        &self.vaults
+    }
+
+    /// Policies.
+    pub fn policies(&self) -> &Table<PolicyId, Policy> {
+        &self.policies
+    }
+
+    /// Items.
+    pub fn items(&self) -> &Table<ItemId, Item> {
+        &self.items
+    }
+
+    /// Of items that are machines, how each is backed up.
+    pub fn machines(&self) -> &Table<ItemId, Machine> {
+        &self.machines
+    }
+
+    /// Machines that a person has unprotected.
+    pub fn declined(&self) -> &Table<MachineId, Declined> {
+        &self.declined
+    }
+
+    /// What is noted of points of machines.
+    pub fn notes(&self) -> &Table<PointId, Note> {
+        &self.notes
+    }
+
+    /// Of policies whose machines belong together, how they are held.
+    pub fn together(&self) -> &Table<PolicyId, Together> {
+        &self.together
+    }
+
+    /// Of vaults in which a cycle has begun: the list of packs that counts, and how far the cycle is.
+    pub fn sweeps(&self) -> &Table<VaultId, Sweep> {
+        &self.sweeps
+    }
+
+    /// Of vaults that lie in several places: which, and how far each is. Others have no row.
+    pub fn stores(&self) -> &Table<VaultId, Stores> {
+        &self.stores
+    }
+
+    /// Requests to delete the data of removed points soon, by the entry that made them, as long as there are data.
+    pub fn forgotten(&self) -> &Table<u64, Forgotten> {
+        &self.forgotten
+    }
+
+    /// Points, hidden ones too.
+    pub fn points(&self) -> &Table<PointId, Point> {
+        &self.points
+    }
+
+    /// Points that are given up.
+    pub fn given_up(&self) -> &Table<PointId, GivenUp> {
+        &self.given_up
+    }
+
+    /// Limits of use.
+    pub fn limits(&self) -> &Table<LimitSubject, Limit> {
+        &self.limits
+    }
+
+    /// Channels of notifications, by name.
+    pub fn channels(&self) -> &Table<String, Channel> {
+        &self.channels
+    }
+
+    /// Messages that wait to be taken, by number: older ones have lower ones.
+    pub fn outbox(&self) -> &Table<u64, Parcel> {
+        &self.outbox
+    }
+
+    /// What was told.
+    pub fn told(&self) -> &Table<ToldOf, Told> {
+        &self.told
+    }
+
+    /// Jobs, ended ones too.
+    pub fn jobs(&self) -> &Table<JobId, Job> {
+        &self.jobs
+    }
+
+    /// Workers, removed ones too.
+    pub fn workers(&self) -> &Table<WorkerId, Worker> {
+        &self.workers
+    }
+
+    /// Open sessions.
+    pub fn sessions(&self) -> &Table<SessionId, Session> {
+        &self.sessions
+    }
+
+    /// Slots of the index that have an owner.
+    pub fn slots(&self) -> &Table<u16, Slot> {
+        &self.slots
+    }
+
+    /// Tokens, ended ones too.
+    pub fn tokens(&self) -> &Table<TokenId, Token> {
+        &self.tokens
+    }
+
+    /// Browsers that are signed in, and some whose time is over.
+    pub fn visits(&self) -> &Table<TokenId, Visit> {
+        &self.visits
+    }
+
+    /// The audit trail as far as it is kept.
+    pub fn audit(&self) -> &Table<u64, Audited> {
+        &self.audit
+    }
+}
+
+/// Whether an actor is a person or a program, whose every change is audited.
+fn is_outside(actor: &Actor) -> bool {
+    !matches!(actor, Actor::Cluster | Actor::Worker(_))
+}

@@ -1,0 +1,558 @@
+//! What the stores of a vault still lack: a row for each entry that made something count before all stores had it.
+//!
+//! Copy jobs work rows off in the order of the log. A row says which packs a session put, and on which packs of others it relies. Packs are numbered without gaps, so
+//! nobody has to list a store.
+//!
+//! ◆ A store is *level* at an entry if it has worked off all rows up to there, and has passed over no pack that went later. Only then does it show the points of
+//! these rows. Without this, it would show a point whose data lie in a pack of a later row.
+//!
+//! Lists of packs have rows, too. So a store gets what was moved before it deletes anything.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::damage::{Damage, FrameAt, Span};
+use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::State;
+use super::command::Work;
+use super::entry::{Actor, Time};
+use super::left_out::no_copy;
+use super::reply::{Refusal, Reply};
+use super::stores::{PackName, Standing, Store};
+use super::texts::check_batch;
+use super::views::Change::{Comes, Goes};
+
+/// Rows of a vault. If a store is further behind, it is compared instead.
+pub(super) const OWED_MAX: u64 = 1_000_000;
+/// Runs of packs that one session may name. Each is up to 35 bytes of an entry, which takes 1 MiB.
+const RUNS_MAX: usize = 1 << 14;
+/// Processes that write for one session.
+const PARTS_MAX: usize = 1 << 12;
+
+/// What a process put for a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartPut {
+    /// The process's share.
+    pub part: u64,
+    /// Its packs have the numbers below this one.
+    pub packs: u32,
+    /// So have its index segments.
+    pub segments: u32,
+}
+
+/// Packs of one writer with numbers that follow each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PackRun {
+    /// The first.
+    pub first: PackName,
+    /// How many there are.
+    pub count: u32,
+}
+
+/// Where the objects of a session are, in a vault with several stores.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Placed {
+    /// Stores that have all of it, and all on which it relies.
+    pub whole_in: Vec<u16>,
+    /// What was put.
+    pub parts: Vec<PartPut>,
+    /// Packs of other sessions to which new leaves and nodes lead.
+    pub relies: Vec<PackRun>,
+}
+
+/// What an entry made count before all stores had it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owed {
+    /// When.
+    pub at: Time,
+    /// The cluster that the vault's claim names.
+    pub cluster: u64,
+    /// The session that put it.
+    pub session: SessionId,
+    /// Points that count since then.
+    pub points: Vec<PointId>,
+    /// What the session put, and where it is.
+    pub placed: Placed,
+    /// How many bytes that is.
+    pub bytes: u64,
+    /// A list of packs counts since then.
+    pub is_list: bool,
+}
+
+impl Owed {
+    /// The newest pack that it names.
+    fn last(&self) -> Option<PackName> {
+        let part = self.placed.parts.iter().rev().find(|part| part.packs > 0)?;
+        Some(PackName {
+            cluster: self.cluster,
+            session: self.session,
+            part: part.part,
+            pack: part.packs - 1,
+        })
+    }
+
+    /// The packs that the session put.
+    fn spans(&self) -> impl Iterator<Item = Span> {
+        let parts = self.placed.parts.iter().filter(|part| part.packs > 0);
+        parts.map(move |part| {
+            let at = |pack| FrameAt {
+                cluster: self.cluster,
+                session: self.session.0,
+                part: part.part,
+                pack,
+                offset: 0,
+            };
+            Span::of_packs(at(0), at(part.packs - 1))
+        })
+    }
+}
+
+/// How far a copy job is in a store.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Copied {
+    /// All rows up to this entry are worked off.
+    pub done: u64,
+    /// All points up to this entry are whole there, and shown.
+    pub level: u64,
+    /// The newest list of packs that made it pass over a pack; 0: none did.
+    pub passed: u64,
+    /// The newest list of packs by which it has deleted.
+    pub swept: u64,
+    /// It was compared with the other stores, and lacks nothing up to `done`.
+    pub is_compared: bool,
+    /// The newest pack that it has.
+    pub last: Option<PackName>,
+    /// What no store has whole.
+    pub lost: Damage,
+    /// Points that need some of that. They are not shown there.
+    pub harmed: Vec<PointId>,
+    /// Of the damage that was known in this store: what is whole again.
+    pub mended: Damage,
+}
+
+/// How far a store is behind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Behind {
+    /// Points that are not whole there.
+    pub points: u64,
+    /// Bytes of what it lacks, as far as they are counted.
+    pub bytes: u64,
+    /// When the oldest of it came to count.
+    pub since: Option<Time>,
+}
+
+impl State {
+    /// Whether a store has taken all that came with a point, as far as the log knows. ◆ Only there may a later point inherit from it.
+    ///
+    /// Copies may have left the point itself out ([`Self::restores`]): no later point inherits what is damaged.
+    pub fn is_whole_in(&self, vault: VaultId, number: u16, point: PointId) -> bool {
+        let Some(row) = self.stores.get(&vault) else {
+            return true;
+        };
+        let Some(store) = row.stores.get(&number).filter(|store| store.counts()) else {
+            return false;
+        };
+        let Some(index) = self.views.owed_of.get(&point) else {
+            return true;
+        };
+        let owed = self.owed.get(&(vault, *index));
+        owed.is_none_or(|owed| !lacks((number, store), (*index, owed)))
+    }
+
+    /// The points from which a backup of these items inherits: of each item the newest visible one that is whole in a store to which it writes.
+    ///
+    /// ◆ It is the same store for all of them: they commit together, and what they make is whole only where all of that is.
+    pub(super) fn parents_of(&self, vault: VaultId, items: &[ItemId]) -> Vec<PointId> {
+        let newest = || items.iter().filter_map(|item| self.newest_point(*item));
+        let Some(row) = self.stores.get(&vault) else {
+            return newest().collect();
+        };
+        let writing = row.writing();
+        let has_newest = |number: &&u16| newest().all(|point| self.is_whole_in(vault, **number, point));
+        // The main store comes first.
+        let Some(number) = writing.iter().find(has_newest).or(writing.first()).copied() else {
+            return Vec::new();
+        };
+        let is_whole = |point: &PointId| self.is_whole_in(vault, number, *point);
+        let is_visible = |point: &PointId| self.points.get(point).is_some_and(|point| point.hidden.is_none());
+        let parents = items.iter().filter_map(|item| {
+            let older = || self.points_of(*item).find(|point| is_visible(point) && is_whole(point));
+            self.newest_point(*item).filter(is_whole).or_else(older)
+        });
+        parents.collect()
+    }
+
+    /// Whether a backup of these items could not count now: it has to be whole in more stores than it can be. A store that lacks a parent gets that from a copy job first.
+    pub fn is_short(&self, vault: VaultId, items: &[ItemId]) -> bool {
+        let Some(row) = self.stores.get(&vault).filter(|row| row.least > 1 && !row.is_alone()) else {
+            return false;
+        };
+        let (writing, parents) = (row.writing(), self.parents_of(vault, items));
+        let has_parents = |number: &&u16| parents.iter().all(|parent| self.is_whole_in(vault, **number, *parent));
+        writing.iter().filter(has_parents).count() < usize::from(row.least)
+    }
+
+    /// Rows of a vault after an entry.
+    pub(super) fn owed_after(&self, vault: VaultId, after: u64) -> impl Iterator<Item = (u64, &Owed)> {
+        let rows = self.owed.range((vault, after.saturating_add(1))..=(vault, u64::MAX));
+        rows.map(|((_, index), row)| (*index, row))
+    }
+
+    /// Points that some store lacks, also those that copies left out.
+    pub fn lacked_points(&self, vault: VaultId) -> impl Iterator<Item = PointId> {
+        let owed = self
+            .owed_after(vault, 0)
+            .flat_map(|(_, row)| row.points.iter().copied());
+        let left_out = self.left_out_in(vault).map(|(point, _)| point);
+        owed.chain(left_out.filter(move |point| !self.views.owed_of.contains_key(point)))
+    }
+
+    /// What a store lacks after an entry, in the order of the log. Changed keys are not among it ([`Self::old_keys_since`]).
+    pub fn owed_to(&self, vault: VaultId, number: u16, after: u64) -> impl Iterator<Item = (u64, &Owed)> {
+        let store = self.stores.get(&vault).and_then(|row| row.stores.get(&number));
+        let store = store.filter(|store| store.takes());
+        let level = store.map_or(u64::MAX, |store| store.level);
+        let rows = self.owed_after(vault, after.max(level));
+        let rows = rows.filter(|(_, row)| !row.is_of_keys());
+        rows.filter(move |row| store.is_some_and(|store| lacks((number, store), *row)))
+    }
+
+    /// How far a store is behind. Nothing is known to be whole in one that is to be compared.
+    pub fn behind(&self, vault: VaultId, number: u16) -> Behind {
+        let mut behind = Behind::default();
+        for (_, row) in self.owed_to(vault, number, 0) {
+            behind.points += row.points.len() as u64;
+            behind.bytes = behind.bytes.saturating_add(row.bytes);
+            behind.since.get_or_insert(row.at);
+        }
+        let store = self.stores.get(&vault).and_then(|row| row.stores.get(&number));
+        if let Some(Standing::Doubted { since, .. }) = store.map(|store| &store.standing) {
+            behind.points = self.points_in(vault).all;
+            behind.bytes = behind.bytes.max(self.stored_in(vault));
+            behind.since = Some(*since);
+        }
+        behind
+    }
+
+    /// What backups have put into a vault and no cycle has freed, bytes.
+    fn stored_in(&self, vault: VaultId) -> u64 {
+        let put = self.vaults.get(&vault).map_or(0, |row| row.bytes_stored);
+        let freed = self.sweeps.get(&vault).map_or(0, |row| row.bytes_freed);
+        put.saturating_sub(freed)
+    }
+
+    /// Packs that only other stores than these have for sure. Whoever writes to these relies on none of them, as if they were damaged.
+    pub fn only_elsewhere(&self, vault: VaultId, here: &[u16]) -> Damage {
+        let here = here
+            .iter()
+            .filter_map(|number| Some((*number, self.store(vault, *number).ok()?.1)));
+        let here: Vec<(u16, &Store)> = here.collect();
+        let level = here.iter().map(|(_, store)| store.level).max();
+        let rows = self.owed_after(vault, level.unwrap_or(u64::MAX));
+        let elsewhere = rows.filter(|row| here.iter().all(|store| lacks(*store, *row)));
+        elsewhere.flat_map(|(_, row)| row.spans()).collect()
+    }
+
+    /// Checks what a session says of the stores of its vault. Returns those in which all of it is whole by the log, too.
+    ///
+    /// ◆ A point is whole in a store only if its parent is whole there, because it inherits from it. And a store says nothing of sessions that opened before it counted:
+    /// they may have asked it when it still lacked something.
+    pub(super) fn check_placed(
+        &self,
+        (vault, session): (VaultId, SessionId),
+        work: &Work,
+        placed: Option<&Placed>,
+    ) -> Result<Vec<u16>, Refusal> {
+        let row = self.stores.get(&vault);
+        let Some(row) = row.filter(|row| !row.is_alone() && work.writes_packs()) else {
+            return Ok(Vec::new());
+        };
+        let Some(placed) = placed else {
+            // It opened when the vault had one store.
+            return match () {
+                () if session.0 >= row.since => {
+                    Err(Refusal::invalid("placed", "must say in which stores the objects are"))
+                }
+                // ◆ It wrote to the store that was the only one then.
+                () if session.0 < row.main_since => Err(Refusal::held("the vault has another main store since")),
+                () => Ok(vec![row.main]),
+            };
+        };
+        if placed.parts.len() > PARTS_MAX || placed.relies.len() > RUNS_MAX {
+            return Err(Refusal::invalid("placed", "names too many packs"));
+        }
+        let parents = self.sessions.get(&session).map(|row| row.pins.as_slice());
+        let parents = parents.unwrap_or_default();
+        let is_whole = |number: &u16| {
+            let store = row.stores.get(number);
+            let counts = store.is_some_and(|store| match store.standing {
+                Standing::Counts { since } => since <= session.0,
+                _ => false,
+            });
+            let has_parents = || parents.iter().all(|parent| self.is_whole_in(vault, *number, *parent));
+            counts && (!holds(Rule::Parent) || has_parents())
+        };
+        let whole: BTreeSet<u16> = placed.whole_in.iter().copied().filter(is_whole).collect();
+        // A cycle needs no second copy before it goes on.
+        let least = match work.items() {
+            [] => 1,
+            _ => usize::from(row.least),
+        };
+        if whole.len() < least {
+            return Err(Refusal::held(format!(
+                "it is whole in {} of {} stores, and has to be in {least}",
+                whole.len(),
+                row.stores.len()
+            )));
+        }
+        Ok(whole.into_iter().collect())
+    }
+
+    /// Notes what a session has put. The row stays until all stores have it.
+    pub(super) fn owe(
+        &mut self,
+        (vault, session): (VaultId, SessionId),
+        points: Vec<PointId>,
+        (placed, whole_in): (Option<&Placed>, Vec<u16>),
+        counts: Counts,
+    ) {
+        let is_nothing = |placed: &Placed| placed.parts.is_empty() && placed.relies.is_empty() && points.is_empty();
+        if whole_in.is_empty() || placed.is_some_and(is_nothing) {
+            return;
+        }
+        let Some(placed) = placed else {
+            // Nobody knows which packs these are. A compare that begins from now on finds them.
+            return self.doubt_others(vault, "a backup wrote to the main store alone");
+        };
+        let row = Owed {
+            at: self.clock.now,
+            cluster: self.cluster_in(vault),
+            session,
+            points,
+            placed: Placed {
+                whole_in: whole_in.clone(),
+                ..placed.clone()
+            },
+            bytes: counts.bytes_stored,
+            is_list: false,
+        };
+        let last = row.last();
+        let index = self.clock.applied;
+        self.enter_owed(vault, index, row);
+        for number in whole_in {
+            let has_all = self.lacks_from(vault, number).is_none();
+            self.change_store(vault, number, |store| {
+                store.last = last.or(store.last);
+                if has_all {
+                    (store.done, store.level) = (index, index);
+                }
+            });
+        }
+    }
+
+    pub(super) fn cluster_in(&self, vault: VaultId) -> u64 {
+        let claim = self.vaults.get(&vault).and_then(|vault| vault.state.claim());
+        claim.map_or(0, |claim| claim.cluster)
+    }
+
+    pub(super) fn enter_owed(&mut self, vault: VaultId, index: u64, row: Owed) {
+        if self.is_settled(vault, (index, &row)) {
+            return;
+        }
+        self.views.note_owed(Comes, (vault, index), &row);
+        self.owed.insert((vault, index), row);
+        if self.views.owed_in.get(&vault).is_some_and(|rows| *rows > OWED_MAX) {
+            self.compare_the_last(vault);
+        }
+    }
+
+    /// A copy job that runs says how far it is.
+    pub(super) fn note_copied(
+        &mut self,
+        index: u64,
+        actor: &Actor,
+        (id, epoch): (JobId, Epoch),
+        copied: &Copied,
+    ) -> Result<Reply, Refusal> {
+        let (job, attempt) = self.attempt(id, epoch)?;
+        Self::check_speaker(actor, attempt)?;
+        let (place, session) = (job.copies_to().ok_or_else(no_copy)?, attempt.session);
+        self.take_copied(index, place, session, copied)
+    }
+
+    /// Takes what a copy job says.
+    pub(super) fn take_copied(
+        &mut self,
+        index: u64,
+        (vault, number): (VaultId, u16),
+        session: SessionId,
+        copied: &Copied,
+    ) -> Result<Reply, Refusal> {
+        check_batch("harmed", &copied.harmed)?;
+        let row = self.stores.get(&vault);
+        let store = row.and_then(|row| row.stores.get(&number));
+        let store = store
+            .filter(|store| store.stays())
+            .ok_or_else(|| Refusal::fenced(format!("store {number} is not copied to any more")))?;
+        if copied.level > copied.done || copied.done >= index || copied.passed >= index {
+            return Err(Refusal::invalid("copied", "is not what a copy job can have done"));
+        }
+        // ◆ A pack that was passed over went later than these points came. So where else their data are follows from a later row, and the store is not level before it
+        // has worked that one off. A newer list may also count since the job read its rows.
+        let is_early = store.passed.max(copied.passed) > copied.level && holds(Rule::Defer);
+        let before = store.level;
+        let level = if is_early { before } else { copied.level.max(before) };
+        let takes = store.takes();
+        // ◆ A compare that began before the newest doubt says nothing of it.
+        let is_of_doubt = matches!(store.standing, Standing::Doubted { at, .. } if at < session.0);
+        let becomes_whole = copied.is_compared && is_of_doubt && !is_early;
+        let has_lost_moves = self.has_lost_moves(vault, copied);
+        let settled = copied.mended.with(&copied.lost);
+        let was_away = store.away.is_some();
+        let now = self.clock.now;
+        let mut is_mended = becomes_whole;
+        self.clear_fault(vault, Some(number));
+        self.change_store(vault, number, |store| {
+            (store.heard, store.away, store.failing) = (Some(now), None, None);
+            if takes {
+                store.done = store.done.max(copied.done);
+                store.level = level;
+                store.passed = store.passed.max(copied.passed);
+                store.swept = store.swept.max(copied.swept);
+                store.last = copied.last.or(store.last);
+                let spans = store.damage.spans().iter().copied();
+                let left = spans.filter(|span| !settled.covers(&std::iter::once(*span).collect()));
+                let left: Damage = left.collect();
+                is_mended |= !store.damage.is_empty() && left.is_empty() && copied.lost.is_empty();
+                store.damage = left;
+            }
+            if becomes_whole {
+                store.standing = Standing::Counts { since: index };
+                store.damage = Damage::default();
+            }
+            if is_mended {
+                // The next verify says whether that is so.
+                store.looks.retain(|look| look.verified.findings == 0);
+            }
+        });
+        match becomes_whole {
+            true => self.drop_settled(vault, 0..=u64::MAX),
+            false => self.drop_settled(vault, before..=level),
+        }
+        if has_lost_moves {
+            self.lose_list(vault);
+        }
+        self.choose_main(vault);
+        self.note_cleaned(vault);
+        if becomes_whole || was_away {
+            self.stores_changed(vault);
+        }
+        let is_harmed = |point: &PointId| self.points.get(point).is_none_or(|point| point.harmed);
+        let has_harmed = !copied.harmed.iter().all(is_harmed);
+        if self.note_damage(vault, &copied.lost, false) || has_harmed {
+            self.note_findings(index, vault, &copied.harmed);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// ◆ Whether packs are lost that no point was made with. Cycles put them, and what the newest list moved may be in them.
+    fn has_lost_moves(&self, vault: VaultId, copied: &Copied) -> bool {
+        let meets = |span: &Span, lost: &Span| span.first <= lost.last && lost.first <= span.last;
+        let is_lost = |span: Span| copied.lost.spans().iter().any(|lost| meets(&span, lost));
+        let rows = self.owed_after(vault, 0).take_while(|(index, _)| *index <= copied.done);
+        let mut moves = rows.filter(|(_, row)| row.points.is_empty());
+        !copied.lost.is_empty() && moves.any(|(_, row)| row.spans().any(is_lost))
+    }
+
+    /// Whether only this store has something that belongs to no point: what a cycle moved, or changed keys.
+    pub(super) fn has_alone(&self, vault: VaultId, number: u16) -> bool {
+        let Ok((row, store)) = self.store(vault, number) else {
+            return false;
+        };
+        let others: Vec<(u16, &Store)> = row.others(number).collect();
+        self.has_beside(vault, (number, store), &others)
+    }
+
+    /// As [`Self::has_alone`], if only these others count.
+    pub(super) fn has_beside(&self, vault: VaultId, (number, store): (u16, &Store), others: &[(u16, &Store)]) -> bool {
+        let rows = self.owed_after(vault, 0).filter(|(_, owed)| owed.points.is_empty());
+        // One that takes nothing new gets changed keys, and may be the last that has them.
+        let concerns = |owed: &Owed| store.takes() || owed.is_of_keys();
+        let mut theirs = rows.filter(|owed| concerns(owed.1) && !lacks((number, store), *owed));
+        theirs.any(|owed| others.iter().all(|other| lacks(*other, owed)))
+    }
+
+    /// Whether no store lacks anything of a row.
+    fn is_settled(&self, vault: VaultId, row: (u64, &Owed)) -> bool {
+        let Some(stores) = self.stores.get(&vault) else {
+            return true;
+        };
+        let concerns = |store: &Store| store.takes() || row.1.is_of_keys() && store.stays();
+        let mut stores = stores.stores.iter().filter(|(_, store)| concerns(store));
+        stores.all(|(number, store)| !lacks((*number, store), row))
+    }
+
+    /// Drops rows of some entries that all stores have worked off.
+    pub(super) fn drop_settled(&mut self, vault: VaultId, entries: RangeInclusive<u64>) {
+        let rows = self.owed.range((vault, *entries.start())..=(vault, *entries.end()));
+        let settled = rows.filter(|((_, index), row)| self.is_settled(vault, (*index, row)));
+        let settled: Vec<u64> = settled.map(|((_, index), _)| *index).collect();
+        for index in settled {
+            self.drop_owed(vault, index);
+        }
+    }
+
+    pub(super) fn drop_owed(&mut self, vault: VaultId, index: u64) {
+        if let Some(row) = self.owed.remove(&(vault, index)) {
+            self.views.note_owed(Goes, (vault, index), &row);
+        }
+    }
+
+    /// What was owed in a vault says nothing any more.
+    pub(super) fn forget_owed(&mut self, vault: VaultId) {
+        let all: Vec<u64> = self.owed_after(vault, 0).map(|(index, _)| index).collect();
+        for index in all {
+            self.drop_owed(vault, index);
+        }
+        self.forget_left_out(vault);
+    }
+
+    /// There are too many rows. The store that is furthest behind is compared instead, and needs none of them.
+    fn compare_the_last(&mut self, vault: VaultId) {
+        let Some(row) = self.stores.get(&vault) else { return };
+        let others = row.taking().filter(|(number, _)| *number != row.main);
+        let last = others.min_by_key(|(_, store)| store.level);
+        let last = last.map(|(number, store)| match &store.standing {
+            // One that is new stays so.
+            Standing::Doubted { why, .. } => (number, why.clone()),
+            _ => (number, String::from("it is too far behind")),
+        });
+        if let Some((number, why)) = last {
+            self.doubt(vault, number, &why);
+            self.stores_changed(vault);
+        }
+    }
+
+    pub(super) fn check_owed(&self, index: u64) -> Result<(), String> {
+        for ((vault, entry), row) in self.owed.iter() {
+            if *entry > index || !self.stores.contains(vault) {
+                return Err(format!("entry {entry} is owed in vault {vault}, which has one store"));
+            }
+            if self.is_settled(*vault, (*entry, row)) {
+                return Err(format!(
+                    "all stores of vault {vault} have entry {entry}, and it is still owed"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a store lacks something of a row.
+pub(super) fn lacks((number, store): (u16, &Store), (index, row): (u64, &Owed)) -> bool {
+    (store.level < index || row.is_of_keys()) && !row.placed.whole_in.contains(&number)
+}

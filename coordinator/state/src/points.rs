@@ -1,0 +1,153 @@
+//! Recovery points: held, hidden, shown again and given up. `leases` makes a new point count, and `adopt` takes over older ones.
+
+use std::collections::BTreeMap;
+
+use tresor_vocabulary::ids::{PointId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::reply::{Refusal, Reply};
+use super::rows::Point;
+use super::texts::{check_batch, check_label};
+use super::views::Change::{Comes, Goes};
+use super::{GIVEN_UP_MAX, State};
+
+/// How long a hidden point can be shown again, milliseconds: seven days, so that a weekend passes before a mistake is final.
+pub const UNDO_MS: i64 = 7 * 24 * 3600 * 1000;
+
+impl State {
+    fn point(&self, id: PointId) -> Result<&Point, Refusal> {
+        self.points.known("point", &id)
+    }
+
+    pub(super) fn vault_of(&self, point: &Point) -> Option<VaultId> {
+        self.items.get(&point.item).map(|item| item.spec.vault)
+    }
+
+    fn change_point(&mut self, id: PointId, change: impl FnOnce(&mut Point)) {
+        let Some(point) = self.points.get(&id) else {
+            return;
+        };
+        let (vault, was_held_back) = (self.vault_of(point), point.is_held_back());
+        self.points.change(&id, change);
+        let is_held_back = self.points.get(&id).is_some_and(Point::is_held_back);
+        if let Some(vault) = vault {
+            self.catalogue_falls_behind(vault);
+            if is_held_back != was_held_back {
+                self.views
+                    .note_held_back(if is_held_back { Comes } else { Goes }, id, vault);
+            }
+        }
+    }
+
+    pub(super) fn hold(&mut self, id: PointId, reason: &str) -> Result<Reply, Refusal> {
+        check_label("reason", reason)?;
+        self.point(id)?;
+        self.change_point(id, |point| point.held = Some(reason.into()));
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn release(&mut self, id: PointId) -> Result<Reply, Refusal> {
+        if self.point(id)?.held.is_none() {
+            return Err(Refusal::held(format!("point {id} is not held")));
+        }
+        self.change_point(id, |point| point.held = None);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn hide_points(&mut self, points: &[PointId], by_retention: bool) -> Result<Reply, Refusal> {
+        check_batch("points", points)?;
+        let now = self.clock.now;
+        if by_retention {
+            self.check_expiry()?;
+        } else {
+            for &id in points {
+                if let Some(reason) = &self.point(id)?.held {
+                    let why = format!("point {id} is held ({reason}); release it first");
+                    return Err(Refusal::held(why));
+                }
+            }
+        }
+        let mut changed = 0;
+        // This happens once for each item. The point stays the newest visible one, because retention skips it.
+        let mut newest = BTreeMap::new();
+        for &id in points {
+            let Some(point) = self.points.get(&id).filter(|point| point.hidden.is_none()) else {
+                continue;
+            };
+            let item = point.item;
+            // This was decided from an older state, so check it again. Somebody may have held, kept or removed the point in between.
+            let kept = point.held.is_some() || point.keep_until.is_some_and(|until| until > now);
+            if by_retention && kept {
+                continue;
+            }
+            if by_retention && *newest.entry(item).or_insert_with(|| self.newest_point(item)) == Some(id) {
+                continue;
+            }
+            self.change_point(id, |point| point.hidden = Some(now));
+            changed += 1;
+        }
+        Ok(Reply::Changed(changed))
+    }
+
+    pub(super) fn show_point(&mut self, id: PointId) -> Result<Reply, Refusal> {
+        if self.point(id)?.hidden.is_none() {
+            return Err(Refusal::held(format!("point {id} is not removed")));
+        }
+        self.change_point(id, |point| point.hidden = None);
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn give_up_points(&mut self, points: &[PointId]) -> Result<Reply, Refusal> {
+        check_batch("points", points)?;
+        self.check_expiry()?;
+        Refusal::check_room("points that are given up", self.given_up.len(), GIVEN_UP_MAX as u64)?;
+        let now = self.clock.now;
+        let mut changed = 0;
+        for &id in points {
+            if self.given_up.len() >= GIVEN_UP_MAX {
+                break;
+            }
+            let Some(point) = self.points.get(&id) else {
+                continue;
+            };
+            let waited = point.hidden.is_some_and(|hidden| now.since(hidden) >= UNDO_MS);
+            // ◆ A pinned point may be hidden but never given up, because a session reads it or makes its child.
+            let is_pinned = self.is_pinned(id) && holds(Rule::Pin);
+            if !waited || point.held.is_some() || is_pinned {
+                continue;
+            }
+            self.give_up(id);
+            changed += 1;
+        }
+        Ok(Reply::Changed(changed))
+    }
+
+    pub(super) fn check_expiry(&self) -> Result<(), Refusal> {
+        if self.clock.expiry_stopped.is_some() {
+            let why = "the clock has stepped: nothing expires until a person confirms it";
+            return Err(Refusal::held(why));
+        }
+        Ok(())
+    }
+
+    pub(super) fn drop_point(&mut self, id: PointId) {
+        if let Some(point) = self.points.remove(&id) {
+            let vault = self.vault_of(&point);
+            self.views.note_point(Goes, id, &point, vault);
+            self.notes.remove(&id);
+            if let Some(vault) = vault {
+                self.left_out.remove(&(vault, id));
+            }
+            self.end_readers_of(id);
+        }
+    }
+
+    pub(super) fn enter_point(&mut self, id: PointId, point: Point) {
+        let vault = self.vault_of(&point);
+        self.views.note_point(Comes, id, &point, vault);
+        self.points.insert(id, point);
+        if let Some(vault) = vault {
+            self.marks_fall_behind(vault);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Jobs that wait, sorted as placement asks for them, and how many run: a choice for a worker looks at the first of each kind, not at all of
+//! a hundred thousand.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId};
+
+use super::State;
+use super::command::{MachineAt, Reach, Urgency, Work};
+use super::entry::Time;
+use super::machines::Machine;
+use super::rows::{Item, Job, JobState};
+use super::table::Table;
+use super::views::Change::{self, Comes, Goes};
+use super::views::{count, put_under};
+
+/// Where a job can be done.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Place {
+    Anywhere,
+    /// By a worker of this name, or on a host of this name.
+    Host(String),
+    /// By the worker of this name.
+    Worker(String),
+    /// Where this machine is now.
+    Machine(MachineId),
+}
+
+/// What placement asks of a job besides its place: a worker that may have one job of a place and kind may have every one of them.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Kind {
+    /// The greatest first.
+    pub urgency: Reverse<Urgency>,
+    pub vault: VaultId,
+    /// The policy of the item that is backed up.
+    pub policy: Option<PolicyId>,
+    /// Whether the policy's windows hold for it.
+    pub is_scheduled: bool,
+    /// What the worker's labels must be.
+    pub labels: BTreeMap<String, String>,
+    /// Whether it needs no permit ([`Work::is_apart`]).
+    pub is_apart: bool,
+    /// ◆ A store that no worker reaches keeps only its own jobs waiting.
+    pub reach: Reach,
+}
+
+/// Jobs of one kind, those that may begin first first.
+type Line = BTreeSet<(Time, JobId)>;
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Queue {
+    waiting: BTreeMap<Place, BTreeMap<Kind, Line>>,
+    running_in: BTreeMap<VaultId, u64>,
+    running_under: BTreeMap<Option<PolicyId>, u64>,
+}
+
+/// What the place of a job follows from.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Needs<'s> {
+    pub(super) items: &'s Table<ItemId, Item>,
+    pub(super) machines: &'s Table<ItemId, Machine>,
+}
+
+/// [`Needs`] of a state, of which other fields may be borrowed.
+macro_rules! needs {
+    ($state:expr) => {
+        $crate::queue::Needs {
+            items: &$state.items,
+            machines: &$state.machines,
+        }
+    };
+}
+pub(super) use needs;
+
+fn place_and_kind(job: &Job, needs: Needs<'_>) -> (Place, Kind) {
+    let mut kind = Kind {
+        urgency: Reverse(job.spec.urgency()),
+        vault: job.spec.vault,
+        policy: None,
+        is_scheduled: job.spec.occurrence.is_some(),
+        labels: BTreeMap::new(),
+        is_apart: job.spec.work.is_apart(),
+        reach: job.spec.work.reach(),
+    };
+    let place = match &job.spec.work {
+        // Several machines of one job were on one host when it was made. Where they have parted since, it goes to the first.
+        Work::Backup { .. } | Work::Together { .. } => {
+            let item = job.spec.work.items().first();
+            match item.and_then(|item| Some((&needs.items.get(item)?.spec, needs.machines.get(item)))) {
+                Some((spec, machine)) => {
+                    kind.policy = spec.policy;
+                    kind.labels.clone_from(&spec.worker_labels);
+                    match machine.map(|machine| &machine.spec.at) {
+                        Some(MachineAt::Libvirt(uuid)) => Place::Machine(*uuid),
+                        _ if spec.host.is_empty() => Place::Anywhere,
+                        _ => Place::Host(spec.host.clone()),
+                    }
+                }
+                None => Place::Anywhere,
+            }
+        }
+        // Its name alone: files of a restore belong on the one machine that was named.
+        Work::Restore { host, .. }
+        | Work::RestoreMachine { host, .. }
+        | Work::StartMachine { host, .. }
+        | Work::Serve { host, .. }
+        | Work::Files { host, .. } => Place::Worker(host.clone()),
+        Work::Verify { .. } | Work::Claim | Work::Catalogue | Work::Keys { .. } | Work::Delete => Place::Anywhere,
+        Work::Sweep { .. } | Work::Store { .. } => Place::Anywhere,
+    };
+    (place, kind)
+}
+
+impl Queue {
+    /// What the job needs is as it was when the job came.
+    pub(super) fn note(&mut self, change: Change, id: JobId, job: &Job, needs: Needs<'_>) {
+        match job.state {
+            JobState::Queued { not_before } => {
+                let (place, kind) = place_and_kind(job, needs);
+                let mut kinds = self.waiting.remove(&place).unwrap_or_default();
+                put_under(&mut kinds, kind, (not_before, id), change);
+                if !kinds.is_empty() {
+                    self.waiting.insert(place, kinds);
+                }
+            }
+            JobState::Leased => {
+                let (_, kind) = place_and_kind(job, needs);
+                count(&mut self.running_in, job.spec.vault, change);
+                count(&mut self.running_under, kind.policy, change);
+            }
+            JobState::Done { .. } | JobState::Failed | JobState::Cancelled => {}
+        }
+    }
+}
+
+impl State {
+    /// Machines for which a job waits.
+    pub fn awaited_machines(&self) -> impl Iterator<Item = MachineId> + '_ {
+        let from = Place::Machine(MachineId([0; 16]));
+        let places = self.views.queue.waiting.range(from..);
+        places.filter_map(|(place, _)| match place {
+            Place::Machine(machine) => Some(*machine),
+            _ => None,
+        })
+    }
+
+    /// Jobs that wait for a worker at a place, by kind, the most urgent kinds first; of each kind by the time at which they may begin.
+    pub fn waiting_at(&self, place: &Place) -> impl Iterator<Item = (&Kind, impl Iterator<Item = (Time, JobId)>)> {
+        let kinds = self.views.queue.waiting.get(place);
+        kinds
+            .into_iter()
+            .flatten()
+            .map(|(kind, line)| (kind, line.iter().copied()))
+    }
+
+    /// How many jobs of a vault run.
+    pub fn running_in(&self, vault: VaultId) -> u64 {
+        self.views.queue.running_in.get(&vault).copied().unwrap_or(0)
+    }
+
+    /// How many backups of items with this policy run; with none, also everything that is no backup.
+    pub fn running_under(&self, policy: Option<PolicyId>) -> u64 {
+        self.views.queue.running_under.get(&policy).copied().unwrap_or(0)
+    }
+
+    /// Sets an item and keeps the views in step.
+    pub(super) fn set_item(&mut self, id: ItemId, item: Item) {
+        self.place_anew(id, |state| {
+            if let Some(before) = state.items.get(&id) {
+                state.views.note_item(Goes, id, before);
+            }
+            state.views.note_item(Comes, id, &item);
+            state.items.insert(id, item);
+        });
+    }
+
+    /// Changes what an item is, and where its open backup waits.
+    pub(super) fn place_anew(&mut self, id: ItemId, change: impl FnOnce(&mut Self)) {
+        let job = self.open_backup(id);
+        let job = job.and_then(|job| Some((job, self.jobs.get(&job)?.clone())));
+        if let Some((number, job)) = &job {
+            self.views.queue.note(Goes, *number, job, needs!(self));
+        }
+        change(self);
+        if let Some((number, job)) = &job {
+            self.views.queue.note(Comes, *number, job, needs!(self));
+        }
+    }
+}

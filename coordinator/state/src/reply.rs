@@ -1,0 +1,151 @@
+//! The state's answers: a result, or a refusal with its reason.
+
+use serde::{Deserialize, Serialize};
+use tresor_vocabulary::failure;
+use tresor_vocabulary::ids::{Epoch, ItemId, SessionId};
+
+/// An answer. It is stored under the change's idempotency key, so it is plain data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// Done.
+    Done,
+    /// Made something, under this number.
+    Made(u64),
+    /// The item: a new one, or the one that the machine had in this vault before.
+    Item(ItemId),
+    /// So many were changed; others did not have to be, or could not.
+    Changed(u64),
+    /// The job is the worker's.
+    Leased {
+        /// The fence.
+        epoch: Epoch,
+        /// The session opened with it.
+        session: SessionId,
+    },
+    /// Nothing was changed.
+    Refused(Refusal),
+}
+
+impl Reply {
+    /// The refusal as an error.
+    pub fn accepted(self) -> Result<Self, Refusal> {
+        match self {
+            Self::Refused(refusal) => Err(refusal),
+            other => Ok(other),
+        }
+    }
+}
+
+/// Why nothing was changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    #[error("there is no {what} {name}")]
+    Missing {
+        /// `job`, `item`, …
+        what: String,
+        name: String,
+    },
+    #[error("{what} {name} exists already{beside}")]
+    Exists {
+        what: String,
+        name: String,
+        /// Where, for people: ` in vault archive`; may be empty.
+        beside: String,
+    },
+    /// It cannot be done as things are.
+    #[error("{0}")]
+    Held(String),
+    /// The lease, the session or the version is not the present one.
+    #[error("{0}")]
+    Fenced(String),
+    #[error("{field}: {rule}")]
+    Invalid { field: String, rule: String },
+    #[error("{0}")]
+    Denied(String),
+    #[error("there are already {max} {what}, which is the most")]
+    Full { what: String, max: u64 },
+    /// A slot whose answers a commit rests on was granted anew, or is nobody's any more. Nothing has ended by this: the session asks again whoever has the
+    /// slot now, and commits under the same lease.
+    #[error("slot {slot} of the index has moved, so its ids must be looked up again")]
+    Moved {
+        /// The first such slot.
+        slot: u16,
+        /// The session that commits.
+        session: SessionId,
+    },
+}
+
+impl Refusal {
+    /// What helps.
+    pub fn kind(&self) -> failure::Kind {
+        match self {
+            Self::Missing { .. } => failure::Kind::Missing,
+            Self::Exists { .. } | Self::Held(_) | Self::Fenced(_) => failure::Kind::Fenced,
+            Self::Moved { .. } => failure::Kind::Retry,
+            Self::Invalid { .. } => failure::Kind::Invalid,
+            Self::Denied(_) => failure::Kind::Denied,
+            Self::Full { .. } => failure::Kind::Full,
+        }
+    }
+
+    /// A refusal in words that belong to the log's meaning. The audit trail has them, so members of two versions must
+    /// write the same ones. The text for people may change with every version, and is never stored.
+    pub(super) fn code(&self) -> String {
+        match self {
+            Self::Missing { what, name } => format!("missing {what} {name}"),
+            Self::Exists { what, name, .. } => format!("exists {what} {name}"),
+            Self::Held(_) => String::from("held"),
+            Self::Fenced(_) => String::from("fenced"),
+            Self::Invalid { field, .. } => format!("invalid {field}"),
+            Self::Denied(_) => String::from("denied"),
+            Self::Full { what, .. } => format!("full {what}"),
+            Self::Moved { slot, .. } => format!("moved slot {slot}"),
+        }
+    }
+
+    pub(super) fn missing(what: &str, name: impl std::fmt::Display) -> Self {
+        Self::Missing {
+            what: what.to_owned(),
+            name: name.to_string(),
+        }
+    }
+
+    pub(super) fn exists(what: &str, name: impl std::fmt::Display) -> Self {
+        Self::exists_beside(what, name, String::new())
+    }
+
+    pub(super) fn exists_beside(what: &str, name: impl std::fmt::Display, beside: String) -> Self {
+        Self::Exists {
+            what: what.to_owned(),
+            name: name.to_string(),
+            beside,
+        }
+    }
+
+    /// Refuses one more where there are `max`.
+    pub(super) fn check_room(what: impl Into<String>, count: usize, max: u64) -> Result<(), Self> {
+        if (count as u64) < max {
+            return Ok(());
+        }
+        Err(Self::Full { what: what.into(), max })
+    }
+
+    pub fn held(why: impl Into<String>) -> Self {
+        Self::Held(why.into())
+    }
+
+    pub(super) fn fenced(why: impl Into<String>) -> Self {
+        Self::Fenced(why.into())
+    }
+
+    pub fn invalid(field: &str, rule: impl Into<String>) -> Self {
+        Self::Invalid {
+            field: field.to_owned(),
+            rule: rule.into(),
+        }
+    }
+
+    pub(super) fn denied(why: impl Into<String>) -> Self {
+        Self::Denied(why.into())
+    }
+}

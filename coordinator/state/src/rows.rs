@@ -1,0 +1,383 @@
+//! The rows of the state.
+
+use serde::{Deserialize, Serialize};
+use tresor_vocabulary::consistency::Consistency;
+use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
+
+use super::command::{Failure, ItemSpec, JobSpec, PolicySpec, StoreTask, VaultClaim, VaultSpec, Work, WorkerFacts};
+use super::entry::{Actor, IdempotencyKey, Time};
+use super::reply::Reply;
+use super::subject::Subject;
+
+/// What a cluster is for life.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Cluster {
+    /// In every certificate.
+    pub id: [u8; 16],
+    pub name: String,
+    /// The authority's certificate, DER.
+    pub ca_certificate: Vec<u8>,
+    /// The authority's key, wrapped by the cluster key.
+    pub ca_key: Vec<u8>,
+    pub created: Time,
+}
+
+/// What changes with nearly every entry.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Marks {
+    pub applied: u64,
+    /// The cluster's clock.
+    pub now: Time,
+    /// Entries up to this form may be written.
+    pub form: u16,
+    /// By how much the leader's clock stepped, in milliseconds, if nobody has checked it yet. Until then nothing
+    /// expires. It is larger than any step ([`FOUNDED_AGAIN`](super::FOUNDED_AGAIN)) if the cluster was founded again.
+    pub expiry_stopped: Option<i64>,
+    /// The newest grant of slots.
+    pub slot_map: u64,
+    /// Always 0: it keeps the place of the fields behind it.
+    pub sweep_epoch: u64,
+    /// The number of the next audit entry.
+    pub audit_next: u64,
+    /// The hash of the newest audit entry.
+    pub audit_head: [u8; 32],
+    /// The number of the next remembered answer.
+    pub answers_next: u64,
+    /// The newest entry after which other vaults are claimed, or are there, than before.
+    pub vaults: u64,
+    /// The newest entry that removed a worker.
+    pub removals: u64,
+}
+
+impl Marks {
+    /// Whether a person has yet to say that the clock is right. A cluster that began again expires nothing either, but trusts its clock.
+    pub fn clock_is_doubted(&self) -> bool {
+        self.expiry_stopped.is_some_and(|step| step != super::FOUNDED_AGAIN)
+    }
+}
+
+/// A coordinator.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Member {
+    pub name: String,
+    /// `host:port`.
+    pub address: String,
+    pub joined: Time,
+    /// Gone for good: its certificate is refused.
+    pub removed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VaultState {
+    /// A worker has yet to make or claim it.
+    Claiming,
+    /// It is claimed for this cluster.
+    Ready(VaultClaim),
+    /// It is being forgotten, in pieces: whoever leads repeats [`Command::RemoveVault`](super::command::Command::RemoveVault) until it is done.
+    Removing,
+    /// Its data are being deleted, and nothing new begins in it. Somebody removes it when the job is done.
+    Deleting {
+        /// The claim that it had.
+        claim: VaultClaim,
+        /// Only its claims and its header are left in the store.
+        is_empty: bool,
+    },
+}
+
+impl VaultState {
+    /// The cluster's claim, if it has one.
+    pub fn claim(self) -> Option<VaultClaim> {
+        match self {
+            Self::Ready(claim) | Self::Deleting { claim, .. } => Some(claim),
+            Self::Claiming | Self::Removing => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Vault {
+    pub spec: VaultSpec,
+    pub state: VaultState,
+    /// Its newest findings: the log index that reported them; 0: none.
+    pub findings: u64,
+    /// When its newest catalogue was put, and the session that put it: it says what held when that began, at the least.
+    pub catalogue: Option<(Time, SessionId)>,
+    /// The log index of the newest change that a catalogue is to say: points came, went, were hidden, held or renamed.
+    pub changed: u64,
+    /// The newest verify of the whole vault, at any level. [`Examined`](super::examined::Examined) has the results that
+    /// count.
+    pub verified: Option<Verified>,
+    /// All bytes put by finished jobs.
+    pub bytes_stored: u64,
+    pub added: Time,
+}
+
+/// A verify of a whole vault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verified {
+    pub at: Time,
+    pub job: JobId,
+    pub findings: u64,
+}
+
+impl Vault {
+    /// Whether the log has its key. Only a vault of a home may lack it: then commands lend it.
+    pub fn has_key(&self) -> bool {
+        !self.spec.key.is_empty()
+    }
+
+    /// Whether something has changed since the newest catalogue began. A session's number is the log index that opened
+    /// it, and the catalogue contains everything up to that entry. Newer changes may be missing.
+    pub fn catalogue_is_behind(&self) -> bool {
+        self.changed > self.catalogue.map_or(0, |(_, session)| session.0)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Policy {
+    pub spec: PolicySpec,
+    /// The log index that set it: another one means another text.
+    pub version: u64,
+    /// Since when the present schedule counts. Earlier times are never caught up, and spans of the schedule start here.
+    pub since: Time,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FailedAt {
+    pub time: Time,
+    pub failure: Failure,
+    pub job: JobId,
+}
+
+/// A protected machine.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Item {
+    pub spec: ItemSpec,
+    /// The log index that set it: another one means that somebody changed it.
+    pub version: u64,
+    /// Whether it is backed up; else only its points are left.
+    pub protected: bool,
+    /// Since when it is protected under its present policy. Nothing older is caught up, and nothing older than the
+    /// policy's schedule: [`State::due_since`](super::State::due_since).
+    pub since: Time,
+    /// The newest occurrence of its schedule that became a job.
+    pub last_occurrence: Option<Time>,
+    /// When its last good backup ended.
+    pub last_success: Option<Time>,
+    /// Jobs that failed in a row.
+    pub failures: u32,
+    pub last_failure: Option<FailedAt>,
+}
+
+impl Item {
+    /// One of which nothing is known but what it is.
+    pub(super) fn new(spec: ItemSpec, version: u64, since: Time) -> Self {
+        Self {
+            spec,
+            version,
+            protected: false,
+            since,
+            last_occurrence: None,
+            last_success: None,
+            failures: 0,
+            last_failure: None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Point {
+    pub item: ItemId,
+    /// When its disks were read.
+    pub time: Time,
+    /// Until when it is to be kept whatever retention says.
+    pub keep_until: Option<Time>,
+    /// BLAKE3 of its manifest.
+    pub manifest: [u8; 32],
+    pub consistency: Consistency,
+    pub hidden: Option<Time>,
+    /// Why it is held, if it is.
+    pub held: Option<Box<str>>,
+    /// Damage was found that harms it.
+    pub harmed: bool,
+}
+
+impl Point {
+    /// Whether it was removed, and only a hold keeps its data.
+    pub fn is_held_back(&self) -> bool {
+        self.hidden.is_some() && self.held.is_some()
+    }
+}
+
+/// A point that is given up. Its manifest must be deleted before the data that only it needs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct GivenUp {
+    pub vault: VaultId,
+    pub item: ItemId,
+    pub at: Time,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Attempt {
+    pub worker: WorkerId,
+    /// The life of the worker that has it.
+    pub life: [u8; 16],
+    pub epoch: Epoch,
+    pub session: SessionId,
+    pub started: Time,
+    pub ended: Option<Time>,
+    pub failure: Option<Failure>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobState {
+    Queued {
+        not_before: Time,
+    },
+    /// Its newest attempt runs.
+    Leased,
+    Done {
+        point: Option<PointId>,
+    },
+    /// Failed for good.
+    Failed,
+    Cancelled,
+}
+
+impl JobState {
+    pub fn is_final(self) -> bool {
+        matches!(self, Self::Done { .. } | Self::Failed | Self::Cancelled)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Job {
+    pub spec: JobSpec,
+    pub by: Actor,
+    pub created: Time,
+    pub state: JobState,
+    /// The newest attempts, oldest first.
+    pub attempts: Vec<Attempt>,
+    /// How many there were in all.
+    pub attempts_made: u32,
+    /// Nobody wants it any more, and its attempt is to end.
+    pub cancel_requested: bool,
+    /// Why it failed, where no attempt of it did.
+    pub failure: Option<Failure>,
+    pub ended: Option<Time>,
+    pub counts: Counts,
+    /// Things that its verify found wrong, those that harm no point among them.
+    pub findings: u64,
+}
+
+impl Job {
+    pub fn running(&self) -> Option<&Attempt> {
+        match self.state {
+            JobState::Leased => self.attempts.last(),
+            _ => None,
+        }
+    }
+
+    /// The vault and the store to which it copies; none: it is no copy job.
+    pub fn copies_to(&self) -> Option<(VaultId, u16)> {
+        match self.spec.work {
+            Work::Store {
+                store,
+                task: StoreTask::Copy,
+            } => Some((self.spec.vault, store)),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Worker {
+    pub name: String,
+    pub joined: Time,
+    /// The life that registered last; none: never.
+    pub life: Option<[u8; 16]>,
+    pub facts: WorkerFacts,
+    /// Gets no new leases.
+    pub drained: bool,
+    /// Gone for good: its certificate is refused.
+    pub removed: bool,
+    /// The life that used the databases of its slots last, as its present life found them.
+    pub kept_life: Option<[u8; 16]>,
+}
+
+/// An open session. One that has ended has no row: whatever it still sends is refused for ever, since its number is not used again.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Session {
+    pub vault: VaultId,
+    pub job: JobId,
+    pub epoch: Epoch,
+    /// The number of the newest list of packs that counted when it opened; 0: there was none. Indexes with an older list do not answer it.
+    pub start_epoch: u64,
+    /// Points that stay meanwhile.
+    pub pins: Vec<PointId>,
+    pub writes: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slot {
+    pub worker: WorkerId,
+    /// The life of the owner that it was granted to.
+    pub life: [u8; 16],
+    /// The log index that granted it.
+    pub owner_epoch: u64,
+    /// Always 0, as [`Marks::sweep_epoch`].
+    pub floor_epoch: u64,
+    /// The first grant since which this worker has had the slot without a break. Its database was complete after every restart.
+    pub since: u64,
+    /// A session that ended said that it lacks entries: it is granted again, to begin afresh.
+    pub lacks: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TokenUse {
+    /// A person or a program.
+    Api {
+        role: String,
+    },
+    Join {
+        role: String,
+        uses: u32,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Token {
+    pub name: String,
+    pub used_for: TokenUse,
+    /// Hash of the secret.
+    pub hash: [u8; 32],
+    pub created: Time,
+    /// Until when it is good; none: until revoked.
+    pub expires: Option<Time>,
+    pub revoked: bool,
+}
+
+/// An entry of the audit trail.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Audited {
+    pub time: Time,
+    pub actor: Actor,
+    pub action: String,
+    pub object: String,
+    /// `done`, or why it was refused.
+    pub outcome: String,
+    pub previous: [u8; 32],
+    pub hash: [u8; 32],
+}
+
+/// The answer to a change that may be sent again.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Answered {
+    pub key: IdempotencyKey,
+    /// Its kind: [`Command::kind`](super::command::Command::kind).
+    pub kind: u8,
+    pub at: Time,
+    pub reply: Reply,
+    pub about: Subject,
+}

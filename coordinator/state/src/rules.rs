@@ -1,0 +1,93 @@
+//! Rules that protect new machines, so that nobody forgets one. Which rule matches is decided by the leader (`lead::rules`).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tresor_vocabulary::ids::{PolicyId, VaultId};
+
+use super::State;
+use super::reply::{Refusal, Reply};
+use super::texts::{check_label, check_labels, check_line, check_name};
+
+/// Rules of a cluster. Each new machine is compared with all of them.
+pub(crate) const RULES_MAX: usize = 1000;
+
+/// What a rule says.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleSpec {
+    /// Which names match: `*` stands for any characters, `?` for one.
+    pub pattern: String,
+    /// The worker or host on which machines match; empty: any.
+    pub host: String,
+    /// What a machine's metadata must have.
+    pub metadata: BTreeMap<String, String>,
+    /// The policy of the items that it makes.
+    pub policy: PolicyId,
+    /// Their vault.
+    pub vault: VaultId,
+}
+
+/// The row of a rule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    /// What it says.
+    pub spec: RuleSpec,
+    /// The log index that added it: an older rule counts first.
+    pub order: u64,
+}
+
+impl State {
+    /// Rules in the order in which they count.
+    pub fn rules_in_order(&self) -> Vec<(&str, &Rule)> {
+        let mut rules: Vec<_> = self.rules.iter().map(|(name, rule)| (name.as_str(), rule)).collect();
+        rules.sort_unstable_by_key(|(_, rule)| rule.order);
+        rules
+    }
+
+    pub(super) fn add_rule(&mut self, index: u64, name: &str, spec: &RuleSpec) -> Result<Reply, Refusal> {
+        check_name(name)?;
+        check_label("pattern", &spec.pattern)?;
+        check_line("host", &spec.host)?;
+        check_labels("metadata", &spec.metadata)?;
+        self.lasting_vault(spec.vault)?;
+        self.policies.known("policy", &spec.policy)?;
+        if self.rules.contains(&name.to_owned()) {
+            return Err(Refusal::exists("rule", name));
+        }
+        Refusal::check_room("rules", self.rules.len(), RULES_MAX as u64)?;
+        let row = Rule {
+            spec: spec.clone(),
+            order: index,
+        };
+        self.rules.insert(name.to_owned(), row);
+        self.catalogue_falls_behind(spec.vault);
+        Ok(Reply::Made(index))
+    }
+
+    pub(super) fn remove_rule(&mut self, name: &str) -> Result<Reply, Refusal> {
+        let Some(rule) = self.rules.remove(&name.to_owned()) else {
+            return Err(Refusal::missing("rule", name));
+        };
+        self.catalogue_falls_behind(rule.spec.vault);
+        Ok(Reply::Done)
+    }
+
+    /// Refuses to remove what a rule gives to new machines.
+    pub(super) fn check_unruled(&self, what: &str, has_it: impl Fn(&RuleSpec) -> bool) -> Result<(), Refusal> {
+        match self.rules.iter().find(|(_, rule)| has_it(&rule.spec)) {
+            Some((name, _)) => Err(Refusal::held(format!(
+                "rule {name} gives {what} to new machines; remove the rule first"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks what must hold of rules.
+    pub(super) fn check_rules(&self) -> Result<(), String> {
+        let hangs = |rule: &RuleSpec| !self.policies.contains(&rule.policy) || !self.vaults.contains(&rule.vault);
+        match self.rules.iter().find(|(_, rule)| hangs(&rule.spec)) {
+            Some((name, _)) => Err(format!("the policy or the vault of rule {name} is gone")),
+            None => Ok(()),
+        }
+    }
+}

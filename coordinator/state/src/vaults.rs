@@ -1,0 +1,286 @@
+//! Vaults: entered, claimed by a worker's job, deleted, forgotten.
+
+use std::collections::BTreeSet;
+
+use tresor_vocabulary::ids::{JobId, PointId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::command::{JobSpec, VaultSpec, Work};
+use super::entry::Actor;
+use super::reply::{Refusal, Reply};
+use super::rows::{Job, JobState, Vault, VaultState};
+use super::texts::{BATCH_MAX, LONG_LINE_MAX, check_batch, check_blob, check_line, check_long_line, check_name};
+use super::views::Change::{Comes, Goes};
+use super::{State, VAULTS_MAX};
+
+impl State {
+    /// Enters a vault and queues the job that makes or claims it; answers with the job's number.
+    pub(super) fn add_vault(&mut self, index: u64, actor: &Actor, spec: &VaultSpec) -> Result<Reply, Refusal> {
+        check_name(&spec.name)?;
+        check_long_line("url", &spec.url, LONG_LINE_MAX)?;
+        check_line("region", &spec.region)?;
+        check_line("profile", &spec.profile)?;
+        check_blob("key", &spec.key)?;
+        if self.views.vault_names.contains_key(&spec.name) {
+            return Err(Refusal::exists("vault", &spec.name));
+        }
+        if let Some(other) = self.vaults.get(&spec.vault) {
+            return Err(Refusal::exists("vault", &other.spec.name));
+        }
+        if let Some(other) = self.vault_at(&spec.url) {
+            let name = self.vaults.get(&other).map_or("?", |vault| &vault.spec.name);
+            let beside = format!(" at {}", spec.url);
+            return Err(Refusal::exists_beside("vault", name, beside));
+        }
+        Refusal::check_room("vaults", self.vaults.len(), VAULTS_MAX)?;
+        self.check_room_for_job()?;
+        self.clock.vaults = index;
+        let now = self.clock.now;
+        self.views.vault_names.insert(spec.name.clone(), spec.vault);
+        let row = Vault {
+            spec: spec.clone(),
+            state: VaultState::Claiming,
+            findings: 0,
+            catalogue: None,
+            changed: 0,
+            verified: None,
+            bytes_stored: 0,
+            added: now,
+        };
+        self.vaults.insert(spec.vault, row);
+        Ok(self.queue(index, actor, &JobSpec::at_once(spec.vault, Work::Claim, now)))
+    }
+
+    /// A vault that is not being removed.
+    pub(super) fn lasting_vault(&self, id: VaultId) -> Result<&Vault, Refusal> {
+        let vault = self.vaults.known("vault", &id)?;
+        match vault.state {
+            VaultState::Removing => Err(Refusal::held(format!("vault {} is being removed", vault.spec.name))),
+            VaultState::Deleting { .. } => {
+                let why = format!("the data of vault {} are being deleted", vault.spec.name);
+                Err(Refusal::held(why))
+            }
+            VaultState::Claiming | VaultState::Ready(_) => Ok(vault),
+        }
+    }
+
+    /// A vault whose data may be deleted: it protects nothing, and no job claims it.
+    pub(super) fn deletable_vault(&self, id: VaultId) -> Result<&Vault, Refusal> {
+        let vault = self.vaults.known("vault", &id)?;
+        self.check_protects_nothing(id, vault)?;
+        if self.stores.get(&id).is_some_and(|row| !row.is_alone()) {
+            let why = format!(
+                "vault {} has several stores; take out all but one first",
+                vault.spec.name
+            );
+            return Err(Refusal::held(why));
+        }
+        if let Some(job) = self.open_upkeep(id, true) {
+            let why = format!("job {job} claims vault {}; cancel it, or wait", vault.spec.name);
+            return Err(Refusal::held(why));
+        }
+        match vault.state {
+            VaultState::Deleting { .. } => Ok(vault),
+            _ => self.lasting_vault(id),
+        }
+    }
+
+    fn check_protects_nothing(&self, id: VaultId, vault: &Vault) -> Result<(), Refusal> {
+        let (name, items) = (&vault.spec.name, self.items_in(id));
+        if items > 0 {
+            return Err(Refusal::held(format!(
+                "vault {name} protects {items} items; unprotect them, or protect them in another vault"
+            )));
+        }
+        // ◆ A machine may run on what such a job reads.
+        let reads = |job: &JobId| {
+            let row = self.jobs.get(job);
+            row.is_some_and(|row| row.spec.vault == id && row.spec.work.is_apart())
+        };
+        if let Some(job) = self.open_jobs().find(reads) {
+            return Err(Refusal::held(format!(
+                "job {job} reads vault {name}; cancel it, or wait"
+            )));
+        }
+        self.check_unruled(&format!("vault {name}"), |rule| rule.vault == id)
+    }
+
+    /// The job that deletes the data of a vault, if one waits or runs.
+    pub fn open_deletion(&self, id: VaultId) -> Option<JobId> {
+        let deletes = |job: &Job| job.spec.vault == id && job.spec.work == Work::Delete;
+        self.open_jobs().find(|job| self.jobs.get(job).is_some_and(deletes))
+    }
+
+    /// From here on nothing new begins in a vault. What waits there is cancelled, and what runs is to end; only restores go on to their end,
+    /// because half of a disk helps nobody. The deletion is leased when nothing else runs.
+    pub(super) fn begin_deletion(&mut self, id: VaultId) {
+        let is_there = |job: &JobId| self.jobs.get(job).is_some_and(|job| job.spec.vault == id);
+        for job in self.open_jobs().filter(is_there).collect::<Vec<_>>() {
+            let restores = |job: &Job| job.running().is_some() && job.spec.work.restore().is_some();
+            if !self.jobs.get(&job).is_some_and(restores) {
+                // What waits or runs can always be cancelled.
+                let _ = self.cancel(job);
+            }
+        }
+        self.vaults.change(&id, |vault| {
+            if let VaultState::Ready(claim) = vault.state {
+                vault.state = VaultState::Deleting { claim, is_empty: false };
+            }
+        });
+        self.drop_cycle(id);
+        self.clock.vaults = self.clock.applied;
+    }
+
+    /// Notes that a deletion has done a step. True if another one follows: the claims and the header go only when the log knows that
+    /// all else is gone. So an attempt that finds no header knows whether that is its own work.
+    pub(super) fn goes_on_deleting(&mut self, id: VaultId) -> bool {
+        let mut goes_on = false;
+        self.vaults.change(&id, |vault| {
+            if let VaultState::Deleting { is_empty, .. } = &mut vault.state {
+                goes_on = !std::mem::replace(is_empty, true);
+            }
+        });
+        goes_on
+    }
+
+    pub(super) fn move_vault(&mut self, id: VaultId, url: &str) -> Result<Reply, Refusal> {
+        check_long_line("url", url, LONG_LINE_MAX)?;
+        self.vaults.known("vault", &id)?;
+        if let Some(other) = self.vault_at(url).filter(|other| *other != id) {
+            let name = self.vaults.get(&other).map_or("?", |vault| &vault.spec.name);
+            return Err(Refusal::exists("vault", name));
+        }
+        if self.urls_of(id).skip(1).any(|other| other == url) {
+            return Err(Refusal::exists("store", url));
+        }
+        self.vaults.change(&id, |vault| url.clone_into(&mut vault.spec.url));
+        if let Some(main) = self.stores.get(&id).map(|row| row.main) {
+            self.change_store(id, main, |store| url.clone_into(&mut store.url));
+        }
+        // Workers are told where it is.
+        self.clock.vaults = self.clock.applied;
+        self.catalogue_falls_behind(id);
+        Ok(Reply::Done)
+    }
+
+    /// Forgets a vault, a batch of rows with each entry: it may have millions.
+    ///
+    /// Its points are not given up, since its objects stay: if it is claimed again, they are found again. What was given up of it before stays so.
+    pub(super) fn remove_vault(&mut self, id: VaultId) -> Result<Reply, Refusal> {
+        let vault = self.vaults.known("vault", &id)?;
+        if vault.state != VaultState::Removing {
+            self.check_protects_nothing(id, vault)?;
+            let name = &vault.spec.name;
+            // What only keeps the vault goes with it; what somebody asked for is theirs to cancel.
+            let waits = |job: &Job| matches!(job.state, JobState::Queued { .. });
+            let upkeep = [true, false].map(|claims| self.open_upkeep(id, claims));
+            let mut upkeep: Vec<JobId> = upkeep.into_iter().flatten().chain(self.open_deletion(id)).collect();
+            upkeep.extend(self.open_parts(id));
+            upkeep.extend(self.open_store_jobs(id));
+            upkeep.retain(|job| self.jobs.get(job).is_some_and(waits));
+            let others = self.open_jobs_in(id) - upkeep.len() as u64;
+            if others > 0 {
+                return Err(Refusal::held(format!(
+                    "{others} jobs wait or run in vault {name}; cancel them, or wait"
+                )));
+            }
+            for job in upkeep {
+                self.end_job(job, JobState::Cancelled);
+            }
+            self.drop_cycle(id);
+            self.vaults.change(&id, |vault| vault.state = VaultState::Removing);
+            self.clock.vaults = self.clock.applied;
+        }
+        let dropped = self.drop_rows_of(id, BATCH_MAX);
+        if self.first_item_in(id).is_some() {
+            return Ok(Reply::Changed(dropped));
+        }
+        if let Some(vault) = self.vaults.remove(&id) {
+            self.views.vault_names.remove(&vault.spec.name);
+        }
+        self.examined.remove(&id);
+        self.conditions.remove(&id);
+        self.sweeps.remove(&id);
+        self.forgotten.retain(|_, row| row.vault != id);
+        self.forget_owed(id);
+        self.forget_deleted(id);
+        self.stores.remove(&id);
+        self.clock.vaults = self.clock.applied;
+        Ok(Reply::Done)
+    }
+
+    /// Drops items and points of a vault, at most so many; returns how many went.
+    fn drop_rows_of(&mut self, id: VaultId, max: usize) -> u64 {
+        let mut left = max;
+        while left > 0
+            && let Some(item) = self.first_item_in(id)
+        {
+            let points: Vec<PointId> = self.points_of(item).take(left).collect();
+            left -= points.len();
+            for point in points {
+                self.drop_point(point);
+            }
+            if left > 0
+                && let Some(row) = self.items.remove(&item)
+            {
+                self.views.note_item(Goes, item, &row);
+                self.put_machine(item, None);
+                self.hosts.remove(&item);
+                left -= 1;
+            }
+        }
+        (max - left) as u64
+    }
+
+    pub(super) fn report_findings(&mut self, index: u64, id: VaultId, harmed: &[PointId]) -> Result<Reply, Refusal> {
+        check_batch("harmed", harmed)?;
+        self.vaults.known("vault", &id)?;
+        Ok(Reply::Changed(self.note_findings(index, id, harmed)))
+    }
+
+    /// From here on a commit of this vault has to have looked at these findings.
+    pub(super) fn note_findings(&mut self, index: u64, id: VaultId, harmed: &[PointId]) -> u64 {
+        let mut count = 0;
+        for &found in harmed {
+            let of_vault = self.points.get(&found).and_then(|point| self.vault_of(point));
+            if of_vault == Some(id)
+                && let Some(point) = self.points.get_mut(&found)
+            {
+                count += 1;
+                point.harmed = true;
+                self.views.note_harm(Comes, found, id);
+            }
+        }
+        self.vaults.change(&id, |vault| vault.findings = index);
+        self.catalogue_falls_behind(id);
+        self.marks_fall_behind(id);
+        if holds(Rule::Hurt) {
+            self.void_cycle(id);
+        }
+        count
+    }
+
+    /// Points that a verify found whole are not harmed any more: the next backup has stored what was lost, or the store has healed.
+    pub(super) fn clear_harm(&mut self, id: VaultId, looked_at: Option<PointId>, harmed: &[PointId]) {
+        let still: BTreeSet<PointId> = harmed.iter().copied().collect();
+        let harmed = self.views.harmed_in.get(&id).into_iter().flatten().copied();
+        let whole: Vec<PointId> = harmed
+            .filter(|point| looked_at.is_none_or(|looked_at| looked_at == *point) && !still.contains(point))
+            .collect();
+        for point in &whole {
+            self.points.change(point, |row| row.harmed = false);
+            self.views.note_harm(Goes, *point, id);
+        }
+        if !whole.is_empty() {
+            self.catalogue_falls_behind(id);
+        }
+    }
+
+    /// The catalogue in the store no longer says everything.
+    pub(super) fn catalogue_falls_behind(&mut self, id: VaultId) {
+        let index = self.clock.applied;
+        if self.vaults.get(&id).is_some_and(|vault| vault.changed < index) {
+            self.vaults.change(&id, |vault| vault.changed = index);
+        }
+    }
+}

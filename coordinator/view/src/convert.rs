@@ -1,0 +1,599 @@
+//! Converts rows into messages, and requests into rows. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tresor_proto::v1;
+use tresor_vocabulary::address::ADDRESSES_MAX;
+use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId, VaultId, WorkerId};
+
+use super::error::RequestError;
+use super::fields::{disk_path, format, time_text};
+use super::policy::{spec_message, words};
+use super::standing::{Board, ItemStanding};
+use super::{machine, resolve, stores, sweep};
+use crate::lead::placement;
+use crate::lead::presence::{JobProgress, Presence};
+use crate::state::channels::{Channel, Target};
+use crate::state::command::{DiskSpec, ItemSpec, StoreTask, Together, Work};
+use crate::state::entry::Actor;
+use crate::state::rows::{
+    Attempt, Audited, Item, Job, JobState, Point, Policy, Token, TokenUse, Vault, VaultState, Worker,
+};
+use crate::state::{State, UNDO_MS};
+
+/// Where all coordinators are, by their numbers.
+pub fn coordinators(state: &State) -> Vec<String> {
+    let present = state.members().values().filter(|member| !member.removed);
+    let addresses = present.map(|member| member.address.clone());
+    addresses.take(ADDRESSES_MAX).collect()
+}
+
+fn named(name: Option<&String>, id: &impl ToString) -> String {
+    name.cloned().unwrap_or_else(|| id.to_string())
+}
+
+/// A vault's name; its id where it is gone.
+pub fn vault_name(state: &State, id: VaultId) -> String {
+    named(state.vaults().get(&id).map(|vault| &vault.spec.name), &id)
+}
+
+/// An item's name; its id where it is gone.
+pub fn item_name(state: &State, id: ItemId) -> String {
+    named(state.items().get(&id).map(|item| &item.spec.name), &id)
+}
+
+/// The time zone of an item's policy; empty where it has none.
+pub(crate) fn zone_of(state: &State, id: Option<ItemId>) -> String {
+    let item = id.and_then(|id| state.items().get(&id));
+    let policy = item.and_then(|item| state.policies().get(&item.spec.policy?));
+    policy.map(|policy| policy.spec.zone.clone()).unwrap_or_default()
+}
+
+/// A worker's name, also of a removed one; its number where it is not known.
+pub fn worker_name(state: &State, id: WorkerId) -> String {
+    named(state.workers().get(&id).map(|worker| &worker.name), &id)
+}
+
+/// A vault. `presence` knows whether a command lends its key.
+pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> v1::Vault {
+    let (made, claim) = match vault.state {
+        VaultState::Claiming => ("being made", 0),
+        VaultState::Ready(claim) => ("ready", claim.n),
+        VaultState::Removing => ("being removed", 0),
+        VaultState::Deleting { .. } => ("being deleted", 0),
+    };
+    let stores_row = state.stores().get(&id).filter(|row| !row.is_alone());
+    v1::Vault {
+        id: id.to_string(),
+        name: vault.spec.name.clone(),
+        url: vault.spec.url.clone(),
+        region: vault.spec.region.clone(),
+        profile: vault.spec.profile.clone(),
+        state: made.to_owned(),
+        claim,
+        items: state.items_in(id),
+        points: state.points_in(id).all,
+        catalogue_at: time_text(vault.catalogue.map(|(put_at, _)| put_at)),
+        bytes_stored: vault.bytes_stored,
+        key: String::from(match presence.lent().contains(&id) {
+            true => "lent",
+            false if vault.has_key() => "kept",
+            false => "",
+        }),
+        sweep: sweep::message(state, id),
+        stores: stores::messages(state, id),
+        verdict: Some(super::verdict::of_vault(state, id)),
+        versioned: state.stores_with(id, |lifecycle| lifecycle.has_versions),
+        expiring: state.stores_with(id, |lifecycle| !lifecycle.expiry.is_empty()),
+        verified_at: time_text(state.verified_at(id)),
+        read_every: super::fields::span_text(if stores_row.is_some() {
+            0
+        } else {
+            state.read_alone_every(id)
+        }),
+        least: stores_row.map_or(0, |row| row.least.into()),
+        turning: stores_row
+            .into_iter()
+            .flat_map(|row| &row.turning)
+            .map(|number| (*number).into())
+            .collect(),
+    }
+}
+
+pub fn policy(state: &State, id: PolicyId, policy: &Policy) -> v1::Policy {
+    let together = state.together().get(&id).copied();
+    let mut words = words(&policy.spec);
+    words.extend(together.map(|together| together_words(together).to_owned()));
+    v1::Policy {
+        id: id.to_string(),
+        version: policy.version,
+        spec: Some(v1::PolicySpec {
+            together: together.map(|together| together.word().to_owned()).unwrap_or_default(),
+            ..spec_message(&policy.spec)
+        }),
+        items: state.items_under(id),
+        words,
+    }
+}
+
+/// In plain words what it means that the machines of a policy belong together.
+fn together_words(together: Together) -> &'static str {
+    match together {
+        Together::Freeze => "Its machines are backed up as they were at one moment, with frozen file systems.",
+        Together::Suspend => "Its machines are backed up as they were at one moment, and stand still for it.",
+    }
+}
+
+pub fn item(state: &State, board: &Board<'_>, id: ItemId, item: &Item) -> v1::Item {
+    let standing = board.item(state, id, item);
+    let points = state.points_of(id).count() as u64;
+    item_standing(state, id, item, &standing, points)
+}
+
+/// An item that has just gone, since it is neither protected nor has points.
+pub fn gone_item(state: &State, board: &Board<'_>, id: ItemId, item: &Item) -> v1::Item {
+    let item = Item {
+        protected: false,
+        ..item.clone()
+    };
+    let standing = board.item(state, id, &item);
+    item_standing(state, id, &item, &standing, 0)
+}
+
+fn item_standing(state: &State, id: ItemId, item: &Item, standing: &ItemStanding, points: u64) -> v1::Item {
+    let machine = state.machines().get(&id);
+    v1::Item {
+        id: id.to_string(),
+        version: item.version,
+        spec: Some(v1::ItemSpec {
+            machine: machine.map(|machine| machine::spec_message(&machine.spec)),
+            ..item_spec_message(state, &item.spec)
+        }),
+        protected: item.protected,
+        state: standing.state.text().to_owned(),
+        newest_point: standing.newest.map(|(point, _)| point.to_string()).unwrap_or_default(),
+        newest_time: time_text(standing.newest.map(|(_, time)| time)),
+        next_due: time_text(standing.next_due),
+        points,
+        failures: item.failures,
+        last_failure: item
+            .last_failure
+            .as_ref()
+            .map(|failed| failed.failure.message.clone())
+            .unwrap_or_default(),
+        late_since: time_text(standing.late_since),
+        last_success: time_text(item.last_success),
+        zone: zone_of(state, Some(id)),
+        // Who knows what workers see adds it.
+        machine_at: String::new(),
+        distrusted_since: time_text(machine.and_then(|machine| machine.distrusted)),
+        // Whoever searches adds them, if somebody asked.
+        days: String::new(),
+        bytes: None,
+        last_host: state.noted_host(id).unwrap_or_default().to_owned(),
+    }
+}
+
+fn item_spec_message(state: &State, spec: &ItemSpec) -> v1::ItemSpec {
+    let policy = spec.policy.and_then(|policy| state.policies().get(&policy));
+    let disk = |disk: &DiskSpec| v1::AdminDisk {
+        name: disk.name.clone(),
+        path: disk.path.clone(),
+        format: disk.format.clone(),
+    };
+    v1::ItemSpec {
+        name: spec.name.clone(),
+        vault: vault_name(state, spec.vault),
+        policy: policy.map(|policy| policy.spec.name.clone()).unwrap_or_default(),
+        host: spec.host.clone(),
+        worker_labels: spec.worker_labels.clone(),
+        labels: spec.labels.clone(),
+        disks: spec.disks.iter().map(disk).collect(),
+        allow_live: spec.allow_live,
+        allow_backing: spec.allow_backing,
+        machine: None,
+    }
+}
+
+/// What a message asks an item to be, in `vault`; names, labels and numbers are checked by the state.
+pub fn item_spec(state: &State, message: &v1::ItemSpec, vault: VaultId) -> Result<ItemSpec, RequestError> {
+    let disk = |disk: &v1::AdminDisk| {
+        Ok(DiskSpec {
+            name: disk.name.clone(),
+            path: disk_path("spec.disks.path", &disk.path)?,
+            format: format("spec.disks.format", &disk.format)?,
+        })
+    };
+    Ok(ItemSpec {
+        name: message.name.clone(),
+        vault,
+        policy: resolve::named(&message.policy, |name| resolve::policy(state, name))?,
+        host: message.host.clone(),
+        worker_labels: message.worker_labels.clone(),
+        labels: message.labels.clone(),
+        disks: message.disks.iter().map(disk).collect::<Result<_, RequestError>>()?,
+        allow_live: message.allow_live,
+        allow_backing: message.allow_backing,
+    })
+}
+
+pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
+    let item = state.items().get(&point.item);
+    let note = state.notes().get(&id).cloned().unwrap_or_default();
+    v1::Point {
+        id: id.to_string(),
+        item: point.item.to_string(),
+        item_name: item.map(|item| item.spec.name.clone()).unwrap_or_default(),
+        vault: item.map(|item| vault_name(state, item.spec.vault)).unwrap_or_default(),
+        time: point.time.to_string(),
+        consistency: point.consistency.word().to_owned(),
+        keep_until: time_text(point.keep_until),
+        held: point.held.as_deref().unwrap_or_default().to_owned(),
+        hidden_at: time_text(point.hidden),
+        undo_until: time_text(point.hidden.map(|hidden| hidden.plus(UNDO_MS))),
+        harmed: point.harmed,
+        manifest: point.manifest.to_vec().into(),
+        zone: zone_of(state, Some(point.item)),
+        reason: note.less.into(),
+        group: machine::group_text(note.moment),
+        notes: note.more.lines().map(str::to_owned).collect(),
+        whole_in: item
+            .map(|item| stores::whole_in(state, item.spec.vault, id))
+            .unwrap_or_default(),
+    }
+}
+
+/// What kind of work a job does, as it travels.
+pub fn work_text(work: &Work) -> &'static str {
+    match work {
+        Work::Backup { .. } | Work::Together { .. } => "backup",
+        Work::Restore { .. } | Work::RestoreMachine { .. } | Work::StartMachine { .. } => "restore",
+        Work::Verify { .. }
+        | Work::Store {
+            task: StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check,
+            ..
+        } => "verify",
+        Work::Claim => "claim",
+        Work::Catalogue => "catalogue",
+        Work::Keys { .. } => "keys",
+        Work::Delete
+        | Work::Store {
+            task: StoreTask::Empty, ..
+        } => "delete",
+        Work::Sweep { .. } => "sweep",
+        Work::Store {
+            task: StoreTask::Copy, ..
+        } => "copy",
+        Work::Serve { .. } => "serve",
+        Work::Files { .. } => "files",
+    }
+}
+
+/// States of jobs, as they travel.
+pub const JOB_STATES: [&str; 5] = ["queued", "running", "done", "failed", "cancelled"];
+
+pub fn job_state_text(state: JobState) -> &'static str {
+    match state {
+        JobState::Queued { .. } => "queued",
+        JobState::Leased => "running",
+        JobState::Done { .. } => "done",
+        JobState::Failed => "failed",
+        JobState::Cancelled => "cancelled",
+    }
+}
+
+pub fn item_of(state: &State, job: &Job) -> Option<ItemId> {
+    match &job.spec.work {
+        Work::Backup { item, .. } => Some(*item),
+        work => Some(state.points().get(&work.point()?)?.item),
+    }
+}
+
+/// As [`zone_of`], of what a job is about. Machines of one job are under one policy.
+pub fn zone_of_job(state: &State, job: &Job) -> String {
+    let several = job.spec.work.items().first().copied();
+    zone_of(state, item_of(state, job).or(several))
+}
+
+/// Names of items, for people.
+pub(crate) fn items_text(state: &State, items: &[ItemId]) -> String {
+    let names: Vec<String> = items.iter().map(|item| item_name(state, *item)).collect();
+    names.join(", ")
+}
+
+/// A job. `progress` is what its worker said last, where it runs.
+pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) -> v1::Job {
+    let running = job.running();
+    let progress = progress.filter(|_| running.is_some()).cloned().unwrap_or_default();
+    let point = match (&job.spec.work, job.state) {
+        (_, JobState::Done { point: Some(made) }) => Some(made),
+        (work, _) => work.point(),
+    };
+    let target = match job.spec.work.restore() {
+        Some((_, host, target)) => Some(format!("{host}:{}", target.path)),
+        None => job.spec.work.host().map(str::to_owned),
+    };
+    let last_failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
+    let last_failure = job.failure.as_ref().or(last_failure);
+    let why = match job.state {
+        JobState::Failed | JobState::Queued { .. } => last_failure.map(|failure| failure.message.clone()),
+        _ => None,
+    };
+    let mut counts = v1::JobCounts::from(job.counts);
+    counts.bytes_stored = counts.bytes_stored.max(progress.bytes_stored);
+    let not_before = match job.state {
+        JobState::Queued { not_before } => not_before,
+        _ => job.spec.not_before,
+    };
+    let older = usize::try_from(job.attempts_made)
+        .unwrap_or(0)
+        .saturating_sub(job.attempts.len());
+    let numbered = (older + 1..).zip(&job.attempts);
+    let item = item_of(state, job);
+    v1::Job {
+        id: id.0,
+        kind: work_text(&job.spec.work).to_owned(),
+        vault: vault_name(state, job.spec.vault),
+        item: match item {
+            Some(item) => item_name(state, item),
+            None => items_text(state, &job.spec.work.all_items()),
+        },
+        item_id: item.map(|item| item.to_string()).unwrap_or_default(),
+        zone: zone_of_job(state, job),
+        point: point.map(|point| point.to_string()).unwrap_or_default(),
+        state: job_state_text(job.state).to_owned(),
+        created: job.created.to_string(),
+        not_before: not_before.to_string(),
+        ended: time_text(job.ended),
+        why: why.unwrap_or_default(),
+        priority: job.spec.priority,
+        attempts: numbered
+            .map(|(number, attempt)| attempt_message(state, number, attempt))
+            .collect(),
+        worker: running
+            .map(|attempt| worker_name(state, attempt.worker))
+            .unwrap_or_default(),
+        stage: progress.stage,
+        bytes_done: progress.bytes_done,
+        bytes_total: progress.bytes_total,
+        counts: Some(counts),
+        target: target.unwrap_or_default(),
+        cancel_requested: job.cancel_requested,
+        findings: job.findings,
+        // This is not in the log. Whoever shows a single job adds it.
+        report: None,
+        machines: machines_of_job(state, job),
+        served: progress.served,
+    }
+}
+
+/// Each machine of a job that has several.
+fn machines_of_job(state: &State, job: &Job) -> Vec<v1::JobMachine> {
+    let Work::Together { made, .. } = &job.spec.work else {
+        return Vec::new();
+    };
+    let workers: BTreeMap<ItemId, WorkerId> = state.backed_up(job).into_iter().collect();
+    let machine = |item: ItemId| {
+        let made = made.iter().find(|made| made.item == item);
+        v1::JobMachine {
+            item_id: item.to_string(),
+            is_made: made.is_some(),
+            counts: made.map(|made| v1::JobCounts {
+                bytes_logical: made.bytes_logical,
+                bytes_read: made.bytes_read,
+                bytes_new: made.bytes_new,
+                bytes_stored: made.bytes_stored,
+                ..v1::JobCounts::default()
+            }),
+            worker: workers
+                .get(&item)
+                .map(|worker| worker_name(state, *worker))
+                .unwrap_or_default(),
+        }
+    };
+    job.spec.work.all_items().into_iter().map(machine).collect()
+}
+
+pub fn attempt_message(state: &State, number: usize, attempt: &Attempt) -> v1::Attempt {
+    let failure = attempt.failure.as_ref();
+    v1::Attempt {
+        number: u32::try_from(number).unwrap_or(u32::MAX),
+        worker: worker_name(state, attempt.worker),
+        epoch: attempt.epoch.0,
+        started: attempt.started.to_string(),
+        ended: time_text(attempt.ended),
+        failure: failure.map(|failure| failure.message.clone()).unwrap_or_default(),
+        kind: failure
+            .map(|failure| failure.kind.word().to_owned())
+            .unwrap_or_default(),
+        hint: failure.map(|failure| failure.hint.clone()).unwrap_or_default(),
+    }
+}
+
+/// A worker's state, as it travels: `joined` before it was ever there, `silent` where it was not heard of lately.
+pub fn worker_state(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> &'static str {
+    match () {
+        () if worker.drained => "drained",
+        () if worker.life.is_none() => "joined",
+        () if presence.is_present(state, id, now_ms) => "ready",
+        () => "silent",
+    }
+}
+
+/// How many slots of the index each worker has: counted once for many of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SlotCounts(BTreeMap<WorkerId, u32>);
+
+impl SlotCounts {
+    pub fn new(state: &State) -> Self {
+        let mut counts = BTreeMap::new();
+        for slot in state.slots().values() {
+            *counts.entry(slot.worker).or_insert(0) += 1;
+        }
+        Self(counts)
+    }
+
+    pub fn of(&self, worker: WorkerId) -> u32 {
+        self.0.get(&worker).copied().unwrap_or(0)
+    }
+}
+
+/// Protected items by the host that reads their disks, and there by what else a worker needs for them: gathered once for many workers, of which each looks
+/// at those of its own host and of any. Machines are where a worker sees them.
+#[derive(Debug)]
+pub struct Reach<'s> {
+    state: &'s State,
+    of: BTreeMap<&'s str, BTreeMap<Needs<'s>, Alike<'s>>>,
+    machines: BTreeMap<WorkerId, u64>,
+}
+
+/// A vault, and the labels that a worker must have.
+type Needs<'s> = (VaultId, &'s BTreeMap<String, String>);
+/// One item, and how many there are like it.
+type Alike<'s> = (&'s ItemSpec, u64);
+
+impl<'s> Reach<'s> {
+    pub fn new(state: &'s State, presence: &Presence) -> Self {
+        let mut of: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        let mut machines: BTreeMap<WorkerId, u64> = BTreeMap::new();
+        for (id, item) in state.items().iter().filter(|(_, item)| item.protected) {
+            let spec = &item.spec;
+            if let Some(machine) = placement::machine_of(state, *id) {
+                if let Some((worker, _)) = presence.machines().place(machine)
+                    && let Some(row) = state.workers().get(&worker)
+                    && placement::unreached_store(state, row, spec.vault).is_none()
+                {
+                    *machines.entry(worker).or_default() += 1;
+                }
+                continue;
+            }
+            let here = of.entry(spec.host.as_str()).or_default();
+            here.entry((spec.vault, &spec.worker_labels)).or_insert((spec, 0)).1 += 1;
+        }
+        Self { state, of, machines }
+    }
+
+    /// How many of them a worker can back up: it reaches their disks and their vaults' stores.
+    pub fn of(&self, id: WorkerId, worker: &Worker) -> u64 {
+        if !worker.facts.jobs {
+            return 0;
+        }
+        let hosts = BTreeSet::from(["", worker.name.as_str(), worker.facts.host.as_str()]);
+        let here = hosts.iter().filter_map(|host| self.of.get(*host));
+        let reached = here
+            .flat_map(BTreeMap::values)
+            .filter(|(item, _)| placement::unreached(self.state, worker, item).is_none());
+        reached.map(|(_, count)| count).sum::<u64>() + self.machines.get(&id).copied().unwrap_or(0)
+    }
+}
+
+/// A worker. One that this leader has not heard of at all is silent since the leader's process began, at least.
+pub fn worker(
+    state: &State,
+    presence: &Presence,
+    slots: &SlotCounts,
+    id: WorkerId,
+    worker: &Worker,
+    now_ms: u64,
+) -> v1::Worker {
+    let heard = presence.heard(id);
+    v1::Worker {
+        id: id.0,
+        name: worker.name.clone(),
+        host: worker.facts.host.clone(),
+        version: worker.facts.version.clone(),
+        labels: worker.facts.labels.clone(),
+        permits: worker.facts.permits,
+        running: u32::try_from(state.leases_of(id).count()).unwrap_or(u32::MAX),
+        stores: worker.facts.stores.clone(),
+        state: worker_state(state, presence, id, worker, now_ms).to_owned(),
+        silent_ms: heard.map_or(now_ms, |heard| now_ms.saturating_sub(heard.at)),
+        clock_ms: heard.map_or(0, |heard| heard.clock_ms),
+        slots: slots.of(id),
+        serves: worker.facts.serves.clone(),
+        region: worker.facts.region.clone(),
+        no_jobs: !worker.facts.jobs,
+        items: None,
+        takers: None,
+    }
+}
+
+/// A token, without what is secret in it: that is not here.
+pub fn token(id: TokenId, token: &Token) -> v1::Token {
+    let (kind, role, uses_left) = match &token.used_for {
+        TokenUse::Api { role } => ("api", role, 0),
+        TokenUse::Join { role, uses } => ("join", role, *uses),
+    };
+    v1::Token {
+        id: id.to_string(),
+        name: token.name.clone(),
+        kind: kind.to_owned(),
+        role: role.clone(),
+        created: token.created.to_string(),
+        expires: time_text(token.expires),
+        uses_left,
+        revoked: token.revoked,
+    }
+}
+
+/// A channel of notifications, and how it stands.
+pub fn channel(state: &State, channel: &Channel, has_secret: bool, console: String) -> v1::ChannelRow {
+    let spec = &channel.spec;
+    let (kind, target, to, from) = match &spec.target {
+        Target::Webhook { origin } => ("webhook", origin, Vec::new(), String::new()),
+        Target::Slack { origin } => ("slack", origin, Vec::new(), String::new()),
+        Target::Email { to, from, server } => ("email", server, to.clone(), from.clone()),
+    };
+    let vaults = spec.vaults.iter().map(|id| match state.vaults().get(id) {
+        Some(vault) => vault.spec.name.clone(),
+        None => format!("{id} (removed)"),
+    });
+    let digest = spec.digest.as_ref();
+    let (digest, zone) = digest
+        .map(|digest| (digest.schedule.clone(), digest.zone.clone()))
+        .unwrap_or_default();
+    let waiting = state.outbox().values().filter(|parcel| parcel.channel == spec.name);
+    let trouble = channel.trouble.as_ref();
+    v1::ChannelRow {
+        name: spec.name.clone(),
+        kind: kind.to_owned(),
+        target: target.clone(),
+        to,
+        from,
+        on: spec.on.iter().map(|cause| cause.text().to_owned()).collect(),
+        vaults: vaults.collect(),
+        digest,
+        zone,
+        has_secret,
+        taken: channel.taken,
+        refused: channel.refused,
+        lost: channel.lost,
+        waiting: waiting.count() as u64,
+        taken_at: time_text(channel.taken_at),
+        failing_since: time_text(trouble.map(|trouble| trouble.since)),
+        error: trouble.map(|trouble| trouble.error.clone()).unwrap_or_default(),
+        console,
+    }
+}
+
+/// An entry of the audit trail. Who did it is told as the chain has it, with the name that people know.
+pub fn audited(state: &State, seq: u64, entry: &Audited) -> v1::AuditEntry {
+    let name = match &entry.actor {
+        Actor::Token(id) => state.tokens().get(id).map(|token| token.name.as_str()),
+        Actor::Worker(id) => state.workers().get(id).map(|worker| worker.name.as_str()),
+        Actor::Member(id) => state.members().get(id).map(|member| member.name.as_str()),
+        Actor::Cluster | Actor::Local { .. } | Actor::Founder => None,
+    };
+    v1::AuditEntry {
+        seq,
+        time: entry.time.to_string(),
+        actor: match name {
+            Some(name) if !name.is_empty() => format!("{} ({name})", entry.actor),
+            _ => entry.actor.to_string(),
+        },
+        action: entry.action.clone(),
+        object: entry.object.clone(),
+        outcome: entry.outcome.clone(),
+        hash: entry.hash.to_vec().into(),
+    }
+}

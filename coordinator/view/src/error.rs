@@ -1,0 +1,101 @@
+//! Errors in a request, as far as its text and the state show them.
+
+use tresor_vocabulary::failure;
+
+/// Longest text of a caller that an error repeats, characters.
+const SHOWN_MAX: usize = 300;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RequestError {
+    #[error("{field}: {rule}")]
+    Invalid { field: String, rule: String },
+    #[error("there is no {what} {name}")]
+    Missing {
+        /// `item`, `point`, …
+        what: &'static str,
+        /// As it was asked for, shortened.
+        name: String,
+    },
+    #[error("{name} can mean more than one {what}: {found}")]
+    Ambiguous {
+        what: &'static str,
+        name: String,
+        found: String,
+    },
+    #[error("{why}")]
+    Held {
+        why: String,
+        /// What to do first; may be empty.
+        hint: String,
+    },
+}
+
+impl RequestError {
+    pub fn invalid(field: impl Into<String>, rule: impl Into<String>) -> Self {
+        Self::Invalid {
+            field: field.into(),
+            rule: rule.into(),
+        }
+    }
+
+    pub fn missing(what: &'static str, name: impl std::fmt::Display) -> Self {
+        Self::Missing {
+            what,
+            name: shown(&name.to_string()),
+        }
+    }
+
+    pub fn kind(&self) -> failure::Kind {
+        match self {
+            Self::Invalid { .. } | Self::Ambiguous { .. } => failure::Kind::Invalid,
+            Self::Missing { .. } => failure::Kind::Missing,
+            Self::Held { .. } => failure::Kind::Fenced,
+        }
+    }
+
+    /// The field that is wrong; may be empty.
+    pub fn field(&self) -> &str {
+        match self {
+            Self::Invalid { field, .. } => field,
+            _ => "",
+        }
+    }
+
+    /// What to do; may be empty.
+    pub fn hint(&self) -> &str {
+        match self {
+            Self::Held { hint, .. } => hint,
+            Self::Ambiguous { what: "item", .. } => "name the vault, or the item by its id",
+            Self::Ambiguous { what: "machine", .. } => "name the host, too: HOST:NAME",
+            Self::Ambiguous { .. } => "use more digits of its id",
+            Self::Missing { what, .. } => list_hint(what),
+            Self::Invalid { .. } => "",
+        }
+    }
+}
+
+/// What a name or an id means, or that there is none.
+pub fn found<T>(it: Option<T>, what: &'static str, name: impl std::fmt::Display) -> Result<T, RequestError> {
+    it.ok_or_else(|| RequestError::missing(what, name))
+}
+
+/// The command that lists all things of a kind; empty where there is none.
+pub fn list_hint(what: &str) -> &'static str {
+    match what {
+        "vault" => "`tresor vault list` shows the vaults",
+        "policy" => "`tresor policy list` shows the policies",
+        "item" => "`tresor item list` shows the items",
+        "point" => "`tresor point list` shows the points",
+        "job" => "`tresor job list` shows the jobs",
+        "worker" => "`tresor worker list` shows the workers",
+        "machine" => "`tresor item discover` shows the machines that workers see",
+        "rule" => "`tresor item rule list` shows the rules",
+        "coordinator" => "`tresor coordinator list` shows the coordinators",
+        _ => "",
+    }
+}
+
+/// A text of somebody else, shortened.
+pub fn shown(text: &str) -> String {
+    text.chars().take(SHOWN_MAX).collect()
+}

@@ -1,0 +1,59 @@
+//! Explains why a job waits, why an item is late, and why a point stays.
+
+mod item;
+mod job;
+mod point;
+
+use jiff::tz::TimeZone;
+use tresor_proto::v1;
+use tresor_vocabulary::ids::JobId;
+
+use super::error::RequestError;
+use super::fields::one_of;
+use super::status::Seen;
+use super::{convert, resolve};
+
+pub(crate) use item::explain_item;
+pub use job::{explain_job, why_no_log};
+pub(crate) use point::explain_point;
+
+const KINDS: [&str; 3] = ["job", "item", "point"];
+
+/// What a thing is, and the reasons for it, the most important first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Explanation {
+    pub what: String,
+    pub because: Vec<String>,
+}
+
+pub fn explain(seen: Seen<'_>, request: &v1::ExplainRequest) -> Result<v1::ExplainResponse, RequestError> {
+    let (state, name) = (seen.state, &request.name);
+    let kind = one_of("kind", &request.kind, &KINDS)?;
+    let (explained, item) = match kind.as_str() {
+        "job" => {
+            let number = name.parse::<JobId>();
+            let id = number.map_err(|_| RequestError::missing("job", name))?;
+            let job = state.jobs().get(&id);
+            (explain_job(seen, id)?, job.and_then(|job| convert::item_of(state, job)))
+        }
+        "item" => {
+            let id = resolve::item(state, name, "")?;
+            (explain_item(seen, id)?, Some(id))
+        }
+        _ => {
+            // Times without a zone are in UTC, like all times on the wire.
+            let id = resolve::point(state, name, &TimeZone::UTC)?;
+            let point = state.points().get(&id);
+            (explain_point(seen, id)?, point.map(|point| point.item))
+        }
+    };
+    Ok(v1::ExplainResponse {
+        what: explained.what,
+        because: explained.because,
+        zone: convert::zone_of(state, item),
+    })
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -1,0 +1,324 @@
+//! Explains why a job waits, still runs, or failed.
+
+use tresor_vocabulary::failure;
+use tresor_vocabulary::ids::JobId;
+
+use super::Explanation;
+use crate::convert;
+use crate::error::{RequestError, found, shown};
+use crate::lead::placement::{Unfit, Waiting, explain};
+use crate::lead::presence::LastHeard;
+use crate::lead::relays::relays;
+use crate::policy::span_in_words;
+use crate::state::command::{StoreTask, SweepPart, Work};
+use crate::state::entry::Time;
+use crate::state::rows::{Attempt, Job, JobState};
+use crate::state::{State, logs};
+use crate::status::Seen;
+
+/// For how long after its end a log is on its way, milliseconds: workers give up sooner.
+const ON_ITS_WAY_MS: i64 = 15_000;
+/// Workers that are named with their reasons; of more their number is told by reason.
+const WORKERS_NAMED: usize = 10;
+
+/// What a job does, in words.
+fn what(state: &State, id: JobId, job: &Job) -> String {
+    let vault = convert::vault_name(state, job.spec.vault);
+    let item =
+        || convert::item_of(state, job).map_or_else(|| String::from("?"), |item| convert::item_name(state, item));
+    let does = match &job.spec.work {
+        Work::Backup { .. } => format!("backs up {} into vault {vault}", item()),
+        Work::Together { .. } => {
+            let items = convert::items_text(state, &job.spec.work.all_items());
+            format!("backs up {items} into vault {vault}")
+        }
+        Work::Restore { point, host, target } => {
+            format!("restores point {point} of {} to {host}:{}", item(), target.path)
+        }
+        Work::RestoreMachine {
+            point,
+            host,
+            target,
+            machine,
+        } => format!(
+            "restores point {point} of {} to {host}:{}, and defines machine {} there",
+            item(),
+            target.path,
+            shown(&machine.name)
+        ),
+        Work::StartMachine {
+            point,
+            host,
+            target,
+            machine,
+        } => format!(
+            "starts machine {} on {host} from point {point} of {}, and writes its disks to {} while it runs",
+            shown(&machine.name),
+            item(),
+            target.path
+        ),
+        Work::Serve { point, host, .. } => format!("serves point {point} of {} on {host}", item()),
+        Work::Files { point, host } => format!("reads files of point {point} of {} on {host}", item()),
+        Work::Verify {
+            point: Some(point),
+            level,
+        } => format!("verifies the {level} of point {point} of {}", item()),
+        Work::Verify { point: None, level } => format!("verifies the {level} of vault {vault}"),
+        Work::Claim => format!("makes or claims vault {vault}"),
+        Work::Catalogue => format!("writes the catalogue of vault {vault}"),
+        Work::Delete => format!("deletes the data of vault {vault}"),
+        Work::Keys { what, .. } => format!("changes the keys of vault {vault}: {what}"),
+        Work::Sweep { part, .. } => format!("{} vault {vault}", sweep_text(*part)),
+        Work::Store { store, task } => {
+            let row = state.stores().get(&job.spec.vault);
+            let url = row
+                .and_then(|row| row.stores.get(store))
+                .map(|store| store.url.as_str());
+            let does = match task {
+                StoreTask::Copy => "copies what is missing to",
+                StoreTask::Verify(_) => "verifies",
+                StoreTask::Test => "tests whether a point can be restored from",
+                StoreTask::Empty => "deletes the data in",
+                StoreTask::Check => "checks which points can be restored from",
+            };
+            format!("{does} store {} of vault {vault}", shown(url.unwrap_or("?")))
+        }
+    };
+    format!("job {id} {does}; it is {}", convert::job_state_text(job.state))
+}
+
+fn sweep_text(part: SweepPart) -> &'static str {
+    match part {
+        SweepPart::Alone => "finds what nobody needs any more in",
+        SweepPart::Names => "reads the names of all packs of",
+        SweepPart::Mark { .. } => "marks what points need in",
+        SweepPart::Move { .. } => "moves what is still needed of packs that go from",
+        SweepPart::List => "lists the packs that can go from",
+        SweepPart::Delete => "deletes what nobody needs any more from",
+    }
+}
+
+pub fn explain_job(seen: Seen<'_>, id: JobId) -> Result<Explanation, RequestError> {
+    let state = seen.state;
+    let job = found(state.jobs().get(&id), "job", id)?;
+    let mut because = match job.state {
+        JobState::Queued { .. } => waits(seen, id, job),
+        JobState::Leased => runs(seen, id, job),
+        JobState::Done { point } => match point {
+            Some(point) => vec![format!("It made point {point}.")],
+            None if job.findings > 0 => vec![format!("It found {} harmed points.", job.findings)],
+            None => vec![String::from("It succeeded.")],
+        },
+        JobState::Failed => failed(job),
+        JobState::Cancelled => vec![String::from("It was cancelled.")],
+    };
+    because.extend(attempts(state, job));
+    because.push(match job.spec.occurrence {
+        Some(occurrence) => format!("It was queued at {} by the schedule, for {occurrence}.", job.created),
+        None => format!("It was queued at {} by {}.", job.created, job.by),
+    });
+    Ok(Explanation {
+        what: what(state, id, job),
+        because,
+    })
+}
+
+fn waits(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
+    let mut because = Vec::new();
+    if job.cancel_requested {
+        because.push(String::from(
+            "It is being cancelled: its worker has to end its process, and does so when no machine needs it. If that host never returns, cancel the job again. Machines that ran on the point then lose their disks.",
+        ));
+    }
+    let waiting = explain(seen.state, seen.presence, seen.plans, id, seen.now, seen.now_ms);
+    match &waiting {
+        Some(Waiting::Next) => because.push(String::from("It is about to begin.")),
+        Some(waiting) => because.push(format!("It waits: {waiting}.")),
+        None => {}
+    }
+    match waiting {
+        Some(Waiting::NoWorker(workers)) => because.extend(unfit(&workers)),
+        Some(Waiting::Next) => {
+            because.extend(match before(seen, id, job) {
+                0 => None,
+                1 => Some(String::from("One more job of the same or a higher priority waits.")),
+                more => Some(format!("{more} more jobs of the same or a higher priority wait.")),
+            });
+        }
+        _ => {}
+    }
+    because
+}
+
+/// Jobs that could be chosen before this one.
+fn before(seen: Seen<'_>, id: JobId, job: &Job) -> usize {
+    let others = seen.state.open_jobs().filter(|other| *other != id);
+    others
+        .filter_map(|other| seen.state.jobs().get(&other))
+        .filter(|other| match other.state {
+            JobState::Queued { not_before } => not_before <= seen.now && other.spec.urgency() >= job.spec.urgency(),
+            _ => false,
+        })
+        .count()
+}
+
+/// Each worker's reason; of many workers how many have which kind of reason.
+fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
+    if workers.len() <= WORKERS_NAMED {
+        return workers
+            .iter()
+            .map(|(name, why)| format!("Worker {name} {why}."))
+            .collect();
+    }
+    // First name the workers that could do the job later, because waiting helps with them.
+    let kind = |unfit: &Unfit| match unfit {
+        Unfit::Busy => (0, String::from("have no free permit")),
+        Unfit::Elsewhere => (1, String::from("let others try first, which may do it better")),
+        Unfit::Silent => (2, String::from("are silent")),
+        Unfit::Limited { limit, max } => (0, format!("wait: {limit} is limited to {max} jobs at a time")),
+        Unfit::Drained => (3, String::from("drain")),
+        Unfit::NoJobs => (7, String::from("run no jobs")),
+        Unfit::Old => (
+            3,
+            String::from("run an older version, which does not know all that this cluster does"),
+        ),
+        Unfit::Store(url) => (4, format!("do not reach {url}")),
+        Unfit::Label(wanted) => (5, format!("have no label {wanted}")),
+        Unfit::Host(wanted) => (6, format!("do not run on {wanted}, where the disks are")),
+        Unfit::Machine => (6, String::from("do not have the machine now")),
+    };
+    let mut counts = std::collections::BTreeMap::new();
+    for (_, unfit) in workers {
+        *counts.entry(kind(unfit)).or_insert(0_usize) += 1;
+    }
+    let told = counts
+        .into_iter()
+        .map(|((_, why), count)| format!("{count} workers {why}."));
+    told.collect()
+}
+
+fn runs(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
+    let Some(attempt) = job.running() else {
+        return Vec::new();
+    };
+    let worker = convert::worker_name(seen.state, attempt.worker);
+    let mut because = vec![format!(
+        "It has been running on worker {worker} since {}.",
+        attempt.started
+    )];
+    if let Some(progress) = seen.presence.progress(id).filter(|progress| !progress.stage.is_empty()) {
+        because.push(format!(
+            "The worker says: {}, {} of {} bytes.",
+            shown(&progress.stage),
+            progress.bytes_done,
+            progress.bytes_total
+        ));
+    }
+    for (store, relays) in relays(seen.state, seen.presence, attempt.worker, job, seen.now_ms) {
+        let row = seen.state.stores().get(&job.spec.vault);
+        let url = row
+            .and_then(|row| row.stores.get(&store))
+            .map_or("?", |store| store.url.as_str());
+        let names = relays.iter().map(|relay| convert::worker_name(seen.state, *relay));
+        because.push(format!(
+            "Worker {worker} does not reach {}. What it needs of there comes through: {}.",
+            shown(url),
+            names.collect::<Vec<_>>().join(", ")
+        ));
+    }
+    if !seen.presence.is_present(seen.state, attempt.worker, seen.now_ms) {
+        because.push(format!(
+            "Worker {worker} is silent. When its lease ends, another worker tries the job again."
+        ));
+    }
+    if job.cancel_requested {
+        because.push(String::from(
+            "It is being cancelled. It ends with the next heartbeat of its worker, or with its lease.",
+        ));
+    }
+    because
+}
+
+fn failed(job: &Job) -> Vec<String> {
+    let Some(failure) = job.attempts.last().and_then(|attempt| attempt.failure.as_ref()) else {
+        return vec![String::from("It failed.")];
+    };
+    let mut because = vec![format!("It failed: {}.", shown(&failure.message).trim_end_matches('.'))];
+    if !failure.hint.is_empty() {
+        because.push(format!("What to do: {}.", shown(&failure.hint).trim_end_matches('.')));
+    }
+    because.push(match failure.kind {
+        failure::Kind::Invalid => {
+            String::from("Another attempt would fail in the same way, so change the request first.")
+        }
+        kind => format!(
+            "It was tried {}, and there are no more attempts after a failure of the kind {}.",
+            times(job.attempts_made),
+            kind.word()
+        ),
+    });
+    because
+}
+
+fn times(count: u32) -> String {
+    match count {
+        1 => String::from("once"),
+        count => format!("{count} times"),
+    }
+}
+
+/// Attempts that failed, the newest first; the last of a failed job was told already.
+fn attempts(state: &State, job: &Job) -> Vec<String> {
+    let told = usize::from(job.state == JobState::Failed);
+    let failed = |attempt: &Attempt| {
+        let failure = attempt.failure.as_ref()?;
+        let ended = attempt.ended?;
+        Some(format!(
+            "An attempt on worker {} failed at {ended} after {}: {}.",
+            convert::worker_name(state, attempt.worker),
+            span_in_words(ended.since(attempt.started)),
+            shown(&failure.message).trim_end_matches('.')
+        ))
+    };
+    job.attempts.iter().rev().skip(told).filter_map(failed).collect()
+}
+
+/// Why there is no log of an attempt, and what is known of it beside.
+pub fn why_no_log(state: &State, attempt: &Attempt, heard: Option<(Time, LastHeard)>, now: Time) -> String {
+    let last = match heard {
+        Some((at, heard)) => {
+            let progress = &heard.progress;
+            let done = match progress.bytes_total {
+                0 => String::new(),
+                total => format!(", {} of {total} bytes done", progress.bytes_done),
+            };
+            format!("; it last reported at {at}: {}{done}", progress.stage)
+        }
+        None => String::new(),
+    };
+    let worker = convert::worker_name(state, attempt.worker);
+    let Some(ended) = attempt.ended else {
+        return format!("it is still running, and worker {worker} reports its log at the end{last}");
+    };
+    // A log that arrived is deleted only with all older ones, when all together need too much space.
+    let is_old = state.oldest_log().is_some_and(|oldest| attempt.epoch < oldest);
+    let (count, bytes) = state.logs_count();
+    let is_full = bytes + logs::LOG_BYTES_MAX as u64 > logs::LOGS_BYTES_MAX || count >= logs::LOGS_MAX;
+    if is_old && is_full {
+        return format!(
+            "its log was deleted: all logs together take at most {} MiB, and the oldest are deleted first",
+            logs::LOGS_BYTES_MAX >> 20
+        );
+    }
+    let was_lost = attempt
+        .failure
+        .as_ref()
+        .is_some_and(|failure| failure.kind == failure::Kind::Lost);
+    if was_lost {
+        return format!("worker {worker} became silent, and did not report its log{last}");
+    }
+    if now.since(ended) < ON_ITS_WAY_MS {
+        return format!("worker {worker} has not reported its log yet");
+    }
+    format!("worker {worker} did not report its log{last}")
+}

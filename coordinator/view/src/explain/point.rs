@@ -1,0 +1,116 @@
+//! Explains why a point stays, expires, or cannot be shown any more.
+
+use tresor_vocabulary::ids::PointId;
+
+use super::Explanation;
+use crate::error::{RequestError, found};
+use crate::policy::retained;
+use crate::schedule::plan;
+use crate::state::UNDO_MS;
+use crate::state::entry::Time;
+use crate::state::rows::{Item, Point};
+use crate::status::Seen;
+
+pub(crate) fn explain_point(seen: Seen<'_>, id: PointId) -> Result<Explanation, RequestError> {
+    let state = seen.state;
+    let point = found(state.points().get(&id), "point", id)?;
+    let item = found(state.items().get(&point.item), "item", point.item)?;
+    let mut because = match point.hidden {
+        Some(at) => hidden(seen, id, point, at),
+        None => visible(seen, id, point, item),
+    };
+    if point.harmed {
+        because.push(String::from(
+            "It is damaged, so it does not count as one of the points that the policy keeps.",
+        ));
+    }
+    let pinned = state.sessions().values().filter(|session| session.pins.contains(&id));
+    because.extend(pinned.map(|session| {
+        format!(
+            "Job {} needs it, so it is not deleted before that job ends.",
+            session.job
+        )
+    }));
+    let how = if point.hidden.is_some() { "removed" } else { "visible" };
+    Ok(Explanation {
+        what: format!(
+            "point {id} of item {} at {} ({}): {how}",
+            item.spec.name,
+            point.time,
+            point.consistency.word()
+        ),
+        because,
+    })
+}
+
+fn hidden(seen: Seen<'_>, id: PointId, point: &Point, at: Time) -> Vec<String> {
+    let until = at.plus(UNDO_MS);
+    let mut because = vec![format!("It was removed at {at}.")];
+    if let Some(reason) = point.held.as_deref() {
+        because.push(format!("It is held ({reason}), so it is not deleted."));
+    }
+    because.push(match until > seen.now {
+        true => format!("Until {until}, `tresor point undelete {id}` shows it again."),
+        false => format!("Since {until} it may be deleted at any time; until that happens, `tresor point undelete {id}` shows it again."),
+    });
+    because.extend(stopped(seen));
+    because
+}
+
+fn stopped(seen: Seen<'_>) -> Option<String> {
+    let marks = seen.state.marks();
+    marks.expiry_stopped.map(|_| {
+        String::from(if seen.presence.is_of_home() && marks.clock_is_doubted() {
+            "The clock has jumped. Nothing expires until a command three hours to seven days later finds the same time."
+        } else if seen.state.has_only_rested() {
+            "The cluster was off. Nothing expires until its clocks have agreed for a day, or until you run `tresor cluster confirm-clock`."
+        } else {
+            "The clock has jumped. Nothing expires until a person has checked it and runs `tresor cluster confirm-clock`."
+        })
+    })
+}
+
+fn visible(seen: Seen<'_>, id: PointId, point: &Point, item: &Item) -> Vec<String> {
+    let Some(policy) = item.spec.policy.and_then(|policy| seen.state.policies().get(&policy)) else {
+        let mut because = vec![String::from(
+            "Its item has no policy, so it stays until somebody removes it.",
+        )];
+        because.extend(point.held.as_deref().map(|reason| format!("It is held: {reason}.")));
+        return because;
+    };
+    let name = &policy.spec.name;
+    let plans = item.spec.policy.and_then(|policy| seen.plans.get(policy));
+    let Some(Ok(ready)) = plans else {
+        return vec![format!("Policy {name} has errors, so every point stays.")];
+    };
+    let Some(retention) = &ready.retention else {
+        return vec![format!(
+            "Policy {name} has no retention, so the point stays until somebody removes it."
+        )];
+    };
+    let points: Vec<_> = retained(seen.state, point.item).collect();
+    let verdicts = plan(&points, Some(retention), &ready.zone, seen.now.timestamp());
+    let reasons = verdicts
+        .into_iter()
+        .find(|verdict| verdict.id == id)
+        .map(|verdict| verdict.reasons);
+    match reasons.as_deref() {
+        None | Some([]) if points.len() < 2 => vec![String::from("It stays, because an item keeps its newest point.")],
+        None | Some([]) => {
+            let mut because = vec![format!(
+                "No rule of policy {name} ({retention}) keeps it, so it will be removed soon."
+            )];
+            because.extend(stopped(seen));
+            because
+        }
+        Some(reasons) => {
+            let held = point.held.as_deref();
+            let reasons = reasons.iter().map(|reason| match (reason, held) {
+                (crate::schedule::retention::Reason::Held, Some(why)) => format!("It stays: held ({why})."),
+                (reason, _) => format!("It stays: {reason}."),
+            });
+            let rule = format!("Policy {name} keeps {}.", retention.words());
+            reasons.chain([rule]).collect()
+        }
+    }
+}

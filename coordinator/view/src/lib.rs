@@ -1,0 +1,39 @@
+//! What people and programs see of the state, and what their words mean.
+//!
+//! Everything here is pure: it takes the [state](crate::state) or its rows, what the leader knows about workers, and the time. So all ways
+//! to the cluster give the same answers: the services in `rpc`, notifications, and commands. This folder knows none of them.
+//!
+//! - `status`: is everything protected, what runs, and which problems need a person;
+//! - `explain`: why a job, an item or a point is in its state;
+//! - `standing`: the state of each item;
+//! - `convert`: rows of the state as messages;
+//! - `sweep`: how space is freed, as a message;
+//! - `machine`: machines, and rules that protect them, as messages;
+//! - `policy`, `limits`: policies and limits as messages;
+//! - [`fields`], `resolve`: what people's words mean in the state;
+//! - `error`: errors in a request;
+//! - [`catalogue`]: the part of the state that a vault stores beside its data.
+#![allow(missing_docs, reason = "inner crate")]
+
+pub mod catalogue;
+pub mod convert;
+pub mod error;
+pub mod explain;
+pub mod fields;
+pub mod limits;
+pub mod machine;
+pub mod policy;
+pub mod resolve;
+pub mod standing;
+pub mod status;
+pub mod stores;
+pub mod sweep;
+
+use tresor_coordinator_leader as lead;
+use tresor_coordinator_schedule as schedule;
+use tresor_coordinator_state as state;
+#[cfg(test)]
+use tresor_coordinator_state::testing;
+
+pub use error::RequestError;
+pub mod verdict;

@@ -1,0 +1,225 @@
+//! Machines and rules as messages.
+
+use tresor_proto::v1;
+use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
+
+use super::error::{RequestError, shown};
+use super::fields::{path, span, span_text};
+use super::{convert, resolve};
+use crate::lead::presence::Presence;
+use crate::lead::rules::{Standing, matching};
+use crate::lead::sightings::Seen;
+use crate::state::State;
+use crate::state::command::{Hold, Hook, MachineAt, MachineSpec, MachineTarget, RuleSpec};
+use crate::state::machines::READ_ALL_EVERY;
+use crate::state::rules::Rule;
+
+/// How long a hook may take where nobody says otherwise, milliseconds.
+const HOOK_MS: i64 = 30_000;
+
+/// The moment that points share, as people see it; empty: none.
+pub(crate) fn group_text(moment: u64) -> String {
+    match moment {
+        0 => String::new(),
+        moment => format!("{moment:016x}"),
+    }
+}
+
+/// How a machine is backed up, as a message.
+pub(crate) fn spec_message(spec: &MachineSpec) -> v1::MachineSpec {
+    let hook = spec.hook.as_ref();
+    let (uuid, qmp) = match &spec.at {
+        MachineAt::Libvirt(machine) => (machine.to_string(), String::new()),
+        MachineAt::Qmp(socket) => (String::new(), socket.clone()),
+    };
+    v1::MachineSpec {
+        uuid,
+        name: String::new(),
+        host: String::new(),
+        qmp,
+        freeze: spec.hold.word().to_owned(),
+        mounts: spec.mounts.clone(),
+        hook: hook.map(|hook| hook.name.clone()).unwrap_or_default(),
+        hook_limit: hook.map(|hook| span_text(hook.limit_ms.into())).unwrap_or_default(),
+        hook_may_fail: hook.is_some_and(|hook| hook.may_fail),
+        read_all_every: spec.read_all_every,
+    }
+}
+
+/// What a message asks a machine to be; lengths and numbers are checked by the state.
+pub fn spec(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<MachineSpec, RequestError> {
+    let hold = match message.freeze.as_str() {
+        "" => Hold::Freeze,
+        word => {
+            let known = Hold::ALL.into_iter().find(|hold| hold.word() == word);
+            known.ok_or_else(|| RequestError::invalid("spec.machine.freeze", "must be agent, suspend or none"))?
+        }
+    };
+    let limit = span("spec.machine.hook_limit", &message.hook_limit)?.unwrap_or(HOOK_MS);
+    let hook = (!message.hook.is_empty()).then(|| Hook {
+        name: message.hook.clone(),
+        may_fail: message.hook_may_fail,
+        limit_ms: u32::try_from(limit).unwrap_or(u32::MAX),
+    });
+    Ok(MachineSpec {
+        at: found(state, presence, message)?,
+        hold,
+        mounts: message.mounts.clone(),
+        hook,
+        read_all_every: match message.read_all_every {
+            0 => READ_ALL_EVERY,
+            every => every,
+        },
+    })
+}
+
+fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<MachineAt, RequestError> {
+    if !message.qmp.is_empty() {
+        return path("spec.machine.qmp", &message.qmp).map(MachineAt::Qmp);
+    }
+    if !message.uuid.is_empty() {
+        let machine = message.uuid.parse::<MachineId>();
+        let machine = machine.map_err(|error| RequestError::invalid("spec.machine.uuid", error.to_string()))?;
+        return Ok(MachineAt::Libvirt(machine));
+    }
+    if message.name.is_empty() {
+        return Err(RequestError::invalid("spec.machine", "must name a machine"));
+    }
+    let named = presence.machines().all().filter(|(_, worker, seen)| {
+        let worker = state.workers().get(worker);
+        let is_here = |host: &str| worker.is_some_and(|worker| worker.name == host || worker.facts.host == host);
+        seen.name == message.name && (message.host.is_empty() || is_here(&message.host))
+    });
+    let named: Vec<_> = named.map(|(machine, worker, _)| (machine, worker)).collect();
+    match named.as_slice() {
+        [] => Err(RequestError::missing("machine", &message.name)),
+        [(machine, _)] => Ok(MachineAt::Libvirt(*machine)),
+        several => {
+            let found = several.iter().map(|(machine, worker)| {
+                let worker = convert::worker_name(state, *worker);
+                format!("machine {machine} on {worker}")
+            });
+            Err(RequestError::Ambiguous {
+                what: "machine",
+                name: shown(&message.name),
+                found: found.take(8).collect::<Vec<_>>().join(", "),
+            })
+        }
+    }
+}
+
+/// A machine that is to be made of a point.
+pub fn target(message: v1::MachineTarget) -> MachineTarget {
+    MachineTarget {
+        name: message.name,
+        same_identity: message.same_identity,
+        networks: message.networks,
+        start: message.start,
+    }
+}
+
+/// The same as a message.
+pub fn target_message(target: &MachineTarget) -> v1::MachineTarget {
+    v1::MachineTarget {
+        name: target.name.clone(),
+        same_identity: target.same_identity,
+        networks: target.networks.clone(),
+        start: target.start,
+    }
+}
+
+/// A rule as a message.
+pub fn rule_message(state: &State, name: &str, rule: &Rule) -> v1::Rule {
+    let policy = state.policies().get(&rule.spec.policy);
+    v1::Rule {
+        name: name.to_owned(),
+        pattern: rule.spec.pattern.clone(),
+        host: rule.spec.host.clone(),
+        metadata: rule.spec.metadata.clone(),
+        policy: policy.map(|policy| policy.spec.name.clone()).unwrap_or_default(),
+        vault: convert::vault_name(state, rule.spec.vault),
+    }
+}
+
+/// What a message asks a rule to say, for items in `vault`.
+pub fn rule_spec(state: &State, message: &v1::Rule, vault: VaultId) -> Result<RuleSpec, RequestError> {
+    Ok(RuleSpec {
+        pattern: message.pattern.clone(),
+        host: message.host.clone(),
+        metadata: message.metadata.clone(),
+        policy: resolve::policy(state, &message.policy)?,
+        vault,
+    })
+}
+
+/// The worker that has an item's machine now; empty: it is none, or no worker sees it.
+pub fn machine_at(state: &State, presence: &Presence, item: ItemId) -> String {
+    let machine = state.machines().get(&item).and_then(|row| row.spec.at.id());
+    let place = machine.and_then(|machine| presence.machines().place(machine));
+    place
+        .map(|(worker, _)| convert::worker_name(state, worker))
+        .unwrap_or_default()
+}
+
+/// The machines that workers see, and protected ones that no worker sees, by name.
+pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Machine> {
+    let rules = state.rules_in_order();
+    let seen = presence.machines().all().map(|(machine, at, seen)| {
+        let worker = state.workers().get(&at);
+        let standing = worker.map(|worker| Standing::of(state, machine, seen, worker));
+        let (word, item) = match standing {
+            Some(Standing::Protected(item)) => ("protected", Some(item)),
+            Some(Standing::Unprotected) => ("unprotected", None),
+            Some(Standing::New) | None => ("new", None),
+        };
+        let rule = worker
+            .filter(|_| word == "new")
+            .and_then(|worker| matching(&rules, seen, worker));
+        v1::Machine {
+            worker: convert::worker_name(state, at),
+            state: seen.doing.word().to_owned(),
+            rule: rule.map(|(name, _)| name.to_owned()).unwrap_or_default(),
+            ..message(state, machine, Some(seen), word, item)
+        }
+    });
+    let mut machines: Vec<v1::Machine> = seen.collect();
+    // In a home without a worker nobody has looked.
+    let is_told = presence.knows_machines(now_ms) && !(presence.is_of_home() && presence.machines().is_empty());
+    let gone = state.machines().iter().filter_map(|(item, row)| {
+        let machine = row
+            .spec
+            .at
+            .id()
+            .filter(|machine| presence.machines().place(*machine).is_none())?;
+        // Once, where several vaults have it.
+        let is_protected = state.protected_machine(machine) == Some(*item);
+        (is_told && is_protected).then(|| message(state, machine, None, "gone", Some(*item)))
+    });
+    machines.extend(gone);
+    machines.sort_by(|a, b| (&a.name, &a.uuid).cmp(&(&b.name, &b.uuid)));
+    machines
+}
+
+fn message(
+    state: &State,
+    machine: MachineId,
+    seen: Option<&Seen>,
+    standing: &str,
+    item: Option<ItemId>,
+) -> v1::Machine {
+    let row = item.and_then(|item| state.items().get(&item));
+    let item = row.map(|row| row.spec.name.clone()).unwrap_or_default();
+    v1::Machine {
+        uuid: machine.to_string(),
+        name: seen.map_or_else(|| item.clone(), |seen| seen.name.clone()),
+        bytes: seen.map_or(0, |seen| seen.bytes),
+        disks: seen.map_or(0, |seen| seen.disks),
+        metadata: seen.map(|seen| seen.metadata.clone()).unwrap_or_default(),
+        standing: standing.to_owned(),
+        item,
+        vault: row
+            .map(|row| convert::vault_name(state, row.spec.vault))
+            .unwrap_or_default(),
+        ..v1::Machine::default()
+    }
+}

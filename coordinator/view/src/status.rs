@@ -1,0 +1,250 @@
+//! The status: is everything protected, what runs, and which problems need a person?
+
+mod attention;
+mod causes;
+mod census;
+mod history;
+mod space;
+mod stores;
+mod unfinished;
+
+use std::collections::BTreeSet;
+
+use tresor_proto::v1;
+use tresor_vocabulary::ids::{ItemId, JobId};
+
+use super::convert;
+use super::error::shown;
+use super::standing::{Board, ItemStanding};
+use crate::lead::plans::Plans;
+use crate::lead::presence::Presence;
+use crate::state::State;
+use crate::state::entry::Time;
+use crate::state::rows::Item;
+
+pub use census::{Census, Order, Search, Wanted, has_labels, has_word};
+
+/// Items that each list of a report names, jobs, workers: so a report stays below two megabytes. The counts are of all.
+pub(crate) const NAMED_MAX: usize = 1000;
+/// The report tells of clocks that differ by more from the leader's, milliseconds.
+pub const CLOCK_MS: i64 = 60 * 1000;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Seen<'s> {
+    pub state: &'s State,
+    pub plans: &'s Plans,
+    pub presence: &'s Presence,
+    pub now: Time,
+    /// The clock that [`Presence`] counts in.
+    pub now_ms: u64,
+    /// Coordinators, as the leader knows them.
+    pub coordinators: &'s [v1::Coordinator],
+}
+
+#[derive(Debug, Default)]
+struct Items {
+    all: u64,
+    protected: u64,
+    unscheduled: Notes,
+    never: Notes,
+    late: Notes,
+    failing: Notes,
+    /// Whose newest point damage harms.
+    harmed: Notes,
+    /// Whose disks are on a host that is no worker.
+    unreachable: Notes,
+}
+
+/// Items of a kind: all counted, some named.
+#[derive(Debug, Default)]
+struct Notes {
+    count: u64,
+    named: Vec<v1::ItemNote>,
+}
+
+impl Notes {
+    fn add(&mut self, note: impl FnOnce() -> v1::ItemNote) {
+        self.count += 1;
+        if self.named.len() < NAMED_MAX {
+            self.named.push(note());
+        }
+    }
+}
+
+impl Census {
+    /// The report. Brief, it has no items, jobs, workers, coordinators and vaults.
+    pub fn report(&self, seen: Seen<'_>, is_brief: bool) -> v1::StatusReport {
+        let state = seen.state;
+        let report = v1::StatusReport {
+            time: seen.now.to_string(),
+            cluster_name: state.cluster().map(|cluster| cluster.name.clone()).unwrap_or_default(),
+            items: self.items.all,
+            protected: self.items.protected,
+            attention: self.attention.clone(),
+            queued: (state.open_jobs_count() - state.leases().count()) as u64,
+            verdict: Some(super::verdict::of_cluster(state, &self.counts())),
+            counts: Some(self.counts()),
+            causes: self.causes.clone(),
+            nights: self.history.nights().to_vec(),
+            silent: self.silent,
+            tonight: Some(self.tonight.clone()),
+            ..v1::StatusReport::default()
+        };
+        if is_brief {
+            return report;
+        }
+        v1::StatusReport {
+            unscheduled: self.items.unscheduled.named.clone(),
+            never: self.items.never.named.clone(),
+            late: self.items.late.named.clone(),
+            failing: self.items.failing.named.clone(),
+            running: running(seen),
+            workers: workers(seen),
+            coordinators: seen.coordinators.to_vec(),
+            vaults: vaults(seen),
+            ..report
+        }
+    }
+}
+
+fn workers(seen: Seen<'_>) -> Vec<v1::Worker> {
+    let Seen { state, presence, .. } = seen;
+    let (slots, reach) = (convert::SlotCounts::new(state), convert::Reach::new(state, presence));
+    let workers = state.workers_by_name().take(NAMED_MAX);
+    let workers = workers.filter_map(|(_, id)| {
+        let row = state.workers().get(&id)?;
+        Some(v1::Worker {
+            items: Some(reach.of(id, row)),
+            ..convert::worker(state, presence, &slots, id, row, seen.now_ms)
+        })
+    });
+    workers.collect()
+}
+
+fn vaults(seen: Seen<'_>) -> Vec<v1::Vault> {
+    let vaults = seen.state.vaults_by_name().take(NAMED_MAX);
+    let vaults = vaults.filter_map(|(_, id)| {
+        let row = seen.state.vaults().get(&id)?;
+        Some(convert::vault(seen.state, seen.presence, id, row))
+    });
+    vaults.collect()
+}
+
+fn running(seen: Seen<'_>) -> Vec<v1::Job> {
+    let jobs = seen.state.leases().take(NAMED_MAX);
+    let mut jobs: Vec<JobId> = jobs.collect();
+    jobs.sort_unstable();
+    jobs.into_iter()
+        .filter_map(|id| {
+            let row = seen.state.jobs().get(&id)?;
+            Some(convert::job(seen.state, id, row, seen.presence.progress(id)))
+        })
+        .collect()
+}
+
+impl Items {
+    /// `hosts` are those where workers run.
+    fn note(
+        &mut self,
+        seen: Seen<'_>,
+        (board, hosts): (&Board<'_>, &BTreeSet<&str>),
+        (id, item): (ItemId, &Item),
+        standing: &ItemStanding,
+    ) {
+        let state = seen.state;
+        self.all += 1;
+        let note = |why: String| note(state, id, item, standing, why);
+        let newest = standing.newest.and_then(|(point, _)| state.points().get(&point));
+        if newest.is_some_and(|point| point.harmed) {
+            self.harmed.add(|| note(String::from("its newest point is damaged")));
+        }
+        if !item.protected {
+            return;
+        }
+        self.protected += 1;
+        if standing.unscheduled {
+            self.unscheduled.add(|| note(unscheduled_because(state, item)));
+        }
+        if standing.newest.is_none() {
+            self.never.add(|| note(never_because(state, id, item, standing)));
+        }
+        if let Some(since) = standing.late_since {
+            self.late.add(|| note(board.late_because(state, item, since)));
+        }
+        if standing.failing {
+            self.failing.add(|| note(failing_because(item)));
+        }
+        let host = item.spec.host.as_str();
+        if !host.is_empty() && !hosts.contains(host) {
+            let why = || format!("its disks are on {host}, where no worker runs");
+            self.unreachable.add(|| note(why()));
+        }
+    }
+}
+
+fn note(state: &State, id: ItemId, item: &Item, standing: &ItemStanding, why: String) -> v1::ItemNote {
+    v1::ItemNote {
+        item: id.to_string(),
+        name: item.spec.name.clone(),
+        vault: convert::vault_name(state, item.spec.vault),
+        why,
+        newest: standing.newest.map(|(_, time)| time.to_string()).unwrap_or_default(),
+        zone: convert::zone_of(state, Some(id)),
+    }
+}
+
+pub(super) fn unscheduled_because(state: &State, item: &Item) -> String {
+    match item.spec.policy.and_then(|policy| state.policies().get(&policy)) {
+        None => String::from("it has no policy, so it is backed up only when somebody asks"),
+        Some(policy) if policy.spec.schedule.is_empty() => {
+            format!("policy {} has no schedule", policy.spec.name)
+        }
+        Some(policy) => format!("the schedule of policy {} has an error", policy.spec.name),
+    }
+}
+
+pub(super) fn never_because(state: &State, id: ItemId, item: &Item, standing: &ItemStanding) -> String {
+    let open = state.open_backup(id);
+    let running = open.and_then(|job| state.jobs().get(&job)?.running().map(|_| job));
+    let next = match (running, open, standing.next_due) {
+        (Some(job), ..) => format!("job {job} is making the first one"),
+        (_, Some(job), _) => format!("job {job} will make the first one"),
+        (.., Some(due)) => format!("the first one is due at {due}"),
+        _ => String::from("no backup is due"),
+    };
+    let had = state.points_of(id).next().is_some();
+    match had {
+        true => format!("all its points were removed; {next}"),
+        false => format!("protected since {}; {next}", item.since),
+    }
+}
+
+pub(super) fn failing_because(item: &Item) -> String {
+    let Some(failed) = &item.last_failure else {
+        return format!("{} jobs failed in a row", item.failures);
+    };
+    let hint = match failed.failure.hint.as_str() {
+        "" => String::new(),
+        hint => format!(" ({})", shown(hint)),
+    };
+    let count = match item.failures {
+        1 => String::from("the last job failed"),
+        failures => format!("{failures} jobs failed in a row, the last"),
+    };
+    format!(
+        "{count} at {} (job {}): {}{hint}",
+        failed.time,
+        failed.job,
+        shown(&failed.failure.message)
+    )
+}
+
+/// The whole report of one moment.
+#[cfg(any(test, feature = "testing"))]
+pub fn report(seen: Seen<'_>) -> v1::StatusReport {
+    Census::of(seen, &jiff::tz::TimeZone::UTC, None).report(seen, false)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -1,0 +1,453 @@
+//! Describes the problems that need a person, and what to do about them. Danger for data comes first.
+
+use std::collections::BTreeSet;
+
+use tresor_proto::v1;
+use tresor_vocabulary::failure;
+use tresor_vocabulary::ids::{JobId, VaultId, WorkerId};
+
+use super::{CLOCK_MS, Items, Notes, Seen, space, stores, unfinished};
+use crate::convert;
+use crate::error::shown;
+use crate::lead::placement;
+use crate::policy::span_in_words;
+use crate::state::command::{VaultOrigin, Work};
+use crate::state::entry::Time;
+use crate::state::rows::{JobState, VaultState};
+use crate::state::{FOUNDED_AGAIN, ITEMS_MAX, POINTS_MAX, State};
+
+/// How long a vault may take to be made, milliseconds: its job takes seconds once a worker has it.
+const MAKING_MS: i64 = 10 * 60 * 1000;
+/// How long a job that could begin may wait for a worker before it is told, milliseconds.
+const WAITING_MS: i64 = 3600 * 1000;
+/// How long a catalogue may lack something, milliseconds. Another one is put after ten minutes or, where the only worker has one permit, after the backup
+/// that has it.
+const CATALOGUE_MS: i64 = 6 * 3600 * 1000;
+/// How long before its end to report a certificate that was not renewed, in milliseconds. It should be renewed when ten days are left.
+const CERTIFICATE_MS: i64 = 7 * 24 * 3600 * 1000;
+/// Things that a sentence names; of more it says how many.
+const NAMED_MAX: usize = 5;
+/// How long a channel may take no notification before it is told, milliseconds: receivers are restarted.
+const CHANNEL_MS: i64 = 15 * 60 * 1000;
+/// A bound of the state is told from here on, percent.
+const NEARLY_FULL: u64 = 90;
+
+/// Names by which a worker's machine can be meant.
+pub(super) fn hosts(state: &State) -> BTreeSet<&str> {
+    let present = state.workers().values().filter(|worker| !worker.removed);
+    present
+        .flat_map(|worker| [worker.name.as_str(), worker.facts.host.as_str()])
+        .collect()
+}
+
+/// What a sentence is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum About {
+    /// [`Causes`](super::causes::Causes) has all of it as one cause for each vault.
+    Damage,
+    /// A store that makes the verdict "not safe".
+    Danger,
+    Vault,
+    Store,
+    Cluster,
+    /// Machines where workers run, or should. [`Causes`](super::causes::Causes) has the same, item by item.
+    Host,
+    /// Jobs that wait.
+    Wait,
+}
+
+/// All that needs a person, and what each is about.
+pub(super) fn told(seen: Seen<'_>, items: &Items) -> Vec<(About, String)> {
+    let mut all = Vec::new();
+    let mut tell = |about: About, say: &dyn Fn(&mut Vec<String>)| {
+        let mut said = Vec::new();
+        say(&mut said);
+        all.extend(said.into_iter().map(|sentence| (about, sentence)));
+    };
+    tell(About::Damage, &|said| damage(seen, items, said));
+    tell(About::Damage, &|said| verified(seen, said));
+    tell(About::Danger, &|said| stores::dangers(seen, said));
+    tell(About::Vault, &|said| many_places(seen, said));
+    tell(About::Cluster, &|said| clock(seen, said));
+    tell(About::Vault, &|said| vaults(seen, said));
+    tell(About::Store, &|said| stores::sentences(seen, said));
+    tell(About::Vault, &|said| space::sentences(seen, said));
+    tell(About::Cluster, &|said| coordinators(seen, said));
+    tell(About::Cluster, &|said| workers(seen, items, said));
+    tell(About::Host, &|said| hosts_away(seen, items, said));
+    tell(About::Cluster, &|said| machines(seen, said));
+    tell(About::Cluster, &|said| unfinished::sentences(seen, said));
+    tell(About::Wait, &|said| waiting(seen, said));
+    tell(About::Cluster, &|said| policies(seen, said));
+    tell(About::Cluster, &|said| channels(seen, said));
+    tell(About::Cluster, &|said| bounds(seen, said));
+    tell(About::Cluster, &|said| key_copy(seen, said));
+    all
+}
+
+pub(super) fn sentences(told: Vec<(About, String)>, items: &Items) -> Vec<String> {
+    let mut said: Vec<String> = told.into_iter().map(|(_, sentence)| sentence).collect();
+    for (what, notes) in [
+        ("late", &items.late),
+        ("never", &items.never),
+        ("failing", &items.failing),
+        ("no-schedule", &items.unscheduled),
+    ] {
+        let unnamed = notes.count - notes.named.len() as u64;
+        if unnamed > 0 {
+            said.push(format!(
+                "{unnamed} more items are in state {what}: tresor item list --state {what}"
+            ));
+        }
+    }
+    said
+}
+
+/// `a, b and 3 more`.
+pub(super) fn listed<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
+    let names: Vec<&str> = names.into_iter().collect();
+    let named = names.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// `1 item (web)`, `7 items (a, b, … and 2 more)`.
+fn counted(notes: &Notes) -> String {
+    let mut names: Vec<&str> = notes.named.iter().map(|note| note.name.as_str()).collect();
+    let unnamed = notes.count - names.len() as u64;
+    names.truncate(NAMED_MAX);
+    let more = notes.count - names.len() as u64;
+    debug_assert!(more >= unnamed);
+    let more = match more {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    let plural = if notes.count == 1 { "" } else { "s" };
+    format!("{} item{plural} ({}{more})", notes.count, names.join(", "))
+}
+
+fn damage(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
+    if items.harmed.count > 0 {
+        said.push(format!(
+            "The newest point of {} is damaged. Back up these items again, and check the store.",
+            counted(&items.harmed)
+        ));
+    }
+    for (name, id) in seen.state.vaults_by_name() {
+        let harmed = seen.state.points_in(id).harmed;
+        if harmed > 0 {
+            let (points, are) = if harmed == 1 {
+                ("point", "is")
+            } else {
+                ("points", "are")
+            };
+            said.push(format!(
+                "{harmed} {points} of vault {name} {are} damaged: tresor point list --vault {name}"
+            ));
+        }
+    }
+}
+
+/// What verifies of each vault found, and none since has found mended.
+fn verified(seen: Seen<'_>, said: &mut Vec<String>) {
+    for (name, id) in seen.state.vaults_by_name() {
+        if let Some(verified) = seen.state.found_wrong(id) {
+            let things = if verified.findings == 1 { "thing" } else { "things" };
+            said.push(format!(
+                "A verify of vault {name} found {} {things} wrong: tresor job show {}",
+                verified.findings, verified.job
+            ));
+        }
+    }
+}
+
+fn many_places(seen: Seen<'_>, said: &mut Vec<String>) {
+    for (name, id) in seen.state.vaults_by_name() {
+        if !seen.state.known_damage(id).is_exact() {
+            said.push(format!(
+                "Vault {name} has many damaged places, so backups also store again what lies between them. Check its store, then run: tresor vault verify {name} --level all"
+            ));
+        }
+    }
+}
+
+fn clock(seen: Seen<'_>, said: &mut Vec<String>) {
+    let stopped = seen.state.marks().expiry_stopped;
+    if stopped == Some(FOUNDED_AGAIN) {
+        said.push(String::from(
+            "The cluster was recovered after a loss. Nothing expires until a person has checked its policies and holds, and runs: tresor cluster confirm-clock",
+        ));
+    } else if seen.presence.is_of_home() {
+        // Nobody has to confirm that a home has rested, because the next command does that. But if no command comes soon enough, a policy would do nothing.
+        let has_policy = seen.state.policies().iter().next().is_some();
+        if let Some(step) = stopped.filter(|step| *step < 0) {
+            said.push(format!(
+                "The clock of this machine is {} behind the clock of an earlier command. Check it. If it is right, let `tresor node start` run for a day: it confirms the clock, and points expire again",
+                span_in_words(step.saturating_abs())
+            ));
+        } else if let (true, (2.., Some(since))) = (stopped.is_some() && has_policy, seen.state.steps_in_doubt()) {
+            said.push(format!(
+                "No point has expired here since {since}, because commands came more than a week apart. Let `tresor node start` run for a day: it confirms the clock, and removes what the policies no longer keep"
+            ));
+        }
+    } else if let Some(step) = stopped.filter(|_| seen.state.has_only_rested()) {
+        said.push(format!(
+            "The cluster was off for {}, and nothing expires until its clocks have agreed for a day. If you know that the time is right, run: tresor cluster confirm-clock",
+            span_in_words(step)
+        ));
+    } else if let Some(step) = stopped {
+        let direction = if step < 0 { "back" } else { "ahead" };
+        said.push(format!(
+            "The clock of the leader jumped {direction} by {}. Nothing expires until a person has checked the clock, and runs: tresor cluster confirm-clock",
+            span_in_words(step.saturating_abs())
+        ));
+    }
+}
+
+fn vaults(seen: Seen<'_>, said: &mut Vec<String>) {
+    let state = seen.state;
+    for (name, id) in state.vaults_by_name() {
+        let Some(vault) = state.vaults().get(&id) else {
+            continue;
+        };
+        if seen.presence.lacks_key(state, id) && state.open_jobs_in(id) > state.running_in(id) {
+            said.push(format!(
+                "Jobs in vault {name} wait for its passphrase. They run with the next command that writes to the vault, or with: tresor node start --passphrase-file FILE"
+            ));
+        }
+        match vault.state {
+            VaultState::Claiming => match state.open_upkeep(id, true) {
+                // The job failed for good, or somebody cancelled it.
+                None => said.push(match failed_claim(state, id) {
+                    Some((job, why)) => {
+                        format!("Could not make vault {name}: {why}. Solve this, then run: tresor job retry {job}")
+                    }
+                    None => format!("Vault {name} was not made. Run `tresor vault remove {name}`, and make it again"),
+                }),
+                Some(job) => {
+                    // A vault may be claimed long after it was made, when the cluster was founded again.
+                    let since = state.jobs().get(&job).map_or(vault.added, |job| job.created);
+                    let made = match vault.spec.origin {
+                        VaultOrigin::Make => "made",
+                        VaultOrigin::TakeOver => "claimed",
+                    };
+                    if seen.now.since(since) >= MAKING_MS {
+                        said.push(format!(
+                            "Vault {name} is still being {made} after {}: tresor explain job {job}",
+                            span_in_words(seen.now.since(since))
+                        ));
+                    }
+                }
+            },
+            // The next leader continues it.
+            VaultState::Removing => {}
+            VaultState::Deleting { .. } if state.open_deletion(id).is_some() => {}
+            VaultState::Deleting { .. } => said.push(format!(
+                "The data of vault {name} are not deleted completely. To finish, run: tresor vault remove {name} --delete-data"
+            )),
+            VaultState::Ready(_) => {
+                if seen.presence.is_cut(id) {
+                    said.push(format!(
+                        "The catalogue of vault {name} has no room for everything. The rest is only in the manifests and in a backup of the cluster (tresor cluster backup)"
+                    ));
+                }
+                let since = state.catalogue_lacks_since(id);
+                if let Some(since) = since.filter(|since| seen.now.since(*since) >= CATALOGUE_MS) {
+                    let why = state
+                        .open_upkeep(id, false)
+                        .map(|job| format!(": tresor explain job {job}"));
+                    said.push(format!(
+                        "The catalogue of vault {name} has lacked newer changes for {}. You would lose them together with the coordinators{}",
+                        span_in_words(seen.now.since(since)),
+                        why.unwrap_or_default()
+                    ));
+                }
+            }
+        }
+    }
+}
+
+fn failed_claim(state: &State, vault: VaultId) -> Option<(JobId, String)> {
+    // The newest one counts, and a vault has only a few.
+    let (id, job) = state
+        .jobs()
+        .iter()
+        .rev()
+        .find(|(_, job)| job.spec.vault == vault && matches!(job.spec.work, Work::Claim))?;
+    let failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
+    let why = match (job.state, failure) {
+        (JobState::Cancelled, _) => String::from("its job was cancelled"),
+        (_, Some(failure)) => shown(&failure.message),
+        (_, None) => String::from("its job ended"),
+    };
+    Some((*id, why))
+}
+
+fn coordinators(seen: Seen<'_>, said: &mut Vec<String>) {
+    let silent: Vec<&v1::Coordinator> = seen.coordinators.iter().filter(|node| !node.reachable).collect();
+    if !silent.is_empty() {
+        let voters = seen.coordinators.iter().filter(|node| node.role == "voter").count();
+        let left = seen
+            .coordinators
+            .iter()
+            .filter(|node| node.role == "voter" && node.reachable)
+            .count();
+        let spare = left.saturating_sub(voters / 2 + 1);
+        said.push(format!(
+            "Silent coordinators: {}. {}",
+            listed(silent.iter().map(|node| node.name.as_str())),
+            match spare {
+                0 => "If one more fails, the cluster stops working.".to_owned(),
+                spare => format!("At most {spare} more may fail."),
+            }
+        ));
+    }
+    for node in seen
+        .coordinators
+        .iter()
+        .filter(|node| node.clock_ms.saturating_abs() > CLOCK_MS)
+    {
+        said.push(clock_is_off("coordinator", &node.name, node.clock_ms));
+    }
+}
+
+fn clock_is_off(what: &str, name: &str, clock_ms: i64) -> String {
+    let direction = if clock_ms < 0 { "behind" } else { "ahead of" };
+    format!(
+        "The clock of {what} {name} is {} {direction} the leader's; correct it",
+        span_in_words(clock_ms.saturating_abs())
+    )
+}
+
+fn workers(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
+    let Seen { state, presence, .. } = seen;
+    let mut ready = 0;
+    for (name, id) in state.workers_by_name() {
+        let Some(row) = state.workers().get(&id) else {
+            continue;
+        };
+        let stands = convert::worker_state(state, presence, id, row, seen.now_ms);
+        ready += usize::from(stands == "ready");
+        if let Some(ends) = presence.certificate_ends(id) {
+            let left = ends.saturating_mul(1000).saturating_sub(seen.now.0);
+            if left < CERTIFICATE_MS {
+                said.push(format!(
+                    "The certificate of worker {name} ends {}, and was not renewed; look at its log",
+                    Time(ends.saturating_mul(1000))
+                ));
+            }
+        }
+        let clock_ms = presence.heard(id).map_or(0, |heard| heard.clock_ms);
+        if clock_ms.saturating_abs() > CLOCK_MS {
+            said.push(clock_is_off("worker", name, clock_ms));
+        }
+    }
+    if ready == 0 && (items.protected > 0 || state.open_jobs_count() > 0) {
+        said.push(String::from(
+            "No worker is ready, so nothing is backed up or restored: tresor worker list",
+        ));
+    }
+}
+
+/// Silent workers, and disks where none runs.
+fn hosts_away(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
+    let Seen { state, presence, .. } = seen;
+    let is_silent = |id: &WorkerId| {
+        let row = state.workers().get(id);
+        row.is_some_and(|row| convert::worker_state(state, presence, *id, row, seen.now_ms) == "silent")
+    };
+    let silent = state.workers_by_name().filter(|(_, id)| is_silent(id));
+    let silent: Vec<&str> = silent.map(|(name, _)| name).collect();
+    if !silent.is_empty() {
+        said.push(format!("Silent workers: {}", listed(silent)));
+    }
+    if items.unreachable.count > 0 {
+        said.push(format!(
+            "The disks of {} are on hosts without a worker. Start one there, or change the items",
+            counted(&items.unreachable)
+        ));
+    }
+}
+
+/// Machines that still run on a recovery point, and do not get on.
+fn machines(seen: Seen<'_>, said: &mut Vec<String>) {
+    let jobs = seen.state.open_jobs();
+    for (id, job) in jobs.filter_map(|id| Some((id, seen.state.jobs().get(&id)?))) {
+        let Work::StartMachine { host, machine, .. } = &job.spec.work else {
+            continue;
+        };
+        let failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
+        // The next worker goes on with what one had that stopped.
+        if let Some(failure) = failure.filter(|failure| failure.kind != failure::Kind::Lost) {
+            said.push(format!(
+                "Machine {} on {host} does not have all of its disks yet: {} (tresor job show {id})",
+                machine.name,
+                shown(&failure.message)
+            ));
+        }
+    }
+}
+
+fn waiting(seen: Seen<'_>, said: &mut Vec<String>) {
+    let mut waiting = seen.state.open_jobs().filter(|id| {
+        let job = seen.state.jobs().get(id);
+        let since = job.and_then(|job| placement::kept_waiting_since(seen.state, seen.plans, job, seen.now));
+        since.is_some_and(|since| seen.now.since(since) >= WAITING_MS)
+    });
+    if let Some(first) = waiting.next() {
+        let count = 1 + waiting.count();
+        let (jobs, have) = if count == 1 { ("job", "has") } else { ("jobs", "have") };
+        said.push(format!(
+            "{count} {jobs} {have} waited for over {}: tresor explain job {first}",
+            span_in_words(WAITING_MS)
+        ));
+    }
+}
+
+fn policies(seen: Seen<'_>, said: &mut Vec<String>) {
+    for (name, id) in seen.state.policies_by_name() {
+        if let Some(Err(error)) = seen.plans.get(id) {
+            said.push(format!(
+                "Policy {name} has an error, so its items are not backed up by schedule, and none of their points expires: {error}"
+            ));
+        }
+    }
+}
+
+/// Channels of notifications that nobody hears.
+fn channels(seen: Seen<'_>, said: &mut Vec<String>) {
+    for (name, channel) in seen.state.channels().iter() {
+        let trouble = channel.trouble.as_ref();
+        if let Some(trouble) = trouble.filter(|trouble| seen.now.since(trouble.since) >= CHANNEL_MS) {
+            said.push(format!(
+                "Channel {name} has accepted no notification since {}: {} (tresor notify test {name})",
+                trouble.since,
+                shown(&trouble.error)
+            ));
+        }
+    }
+}
+
+/// A home has recovery kits instead.
+fn key_copy(seen: Seen<'_>, said: &mut Vec<String>) {
+    if !seen.presence.is_of_home() && !seen.state.vaults().is_empty() && !seen.state.has_key_copy() {
+        said.push(String::from(
+            "Without the file cluster.key of a coordinator, no vault and no backup of the cluster opens. Keep a copy elsewhere, then run: tresor cluster confirm-key",
+        ));
+    }
+}
+
+fn bounds(seen: Seen<'_>, said: &mut Vec<String>) {
+    for (what, count, max) in [
+        ("points", seen.state.points().len() as u64, POINTS_MAX),
+        ("items", seen.state.items().len() as u64, ITEMS_MAX),
+    ] {
+        if count * 100 >= max * NEARLY_FULL {
+            said.push(format!(
+                "There are {count} of at most {max} {what}. At the limit, the cluster can make no more"
+            ));
+        }
+    }
+}

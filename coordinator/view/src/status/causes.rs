@@ -1,0 +1,459 @@
+//! Why items are not safe. People on call need the cause and not its symptoms: a host that is silent is one cause, however many items it has.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use tresor_proto::v1;
+use tresor_vocabulary::ids::{ItemId, JobId, VaultId, WorkerId};
+use tresor_vocabulary::{failure, human, shell};
+
+use super::attention::About;
+use super::census::{Wanted, is_unsafe, rank};
+use super::{Seen, failing_because, never_because};
+use crate::convert;
+use crate::error::shown;
+use crate::lead::placement::{Unfit, Waiting, explain};
+use crate::standing::{Board, ItemStanding, ItemState};
+use crate::state::State;
+use crate::state::rows::{Item, JobState};
+use crate::verdict::is_damaged;
+
+/// Items that are told one by one. Of more their number is told.
+const OWN_MAX: usize = 5;
+/// A state of a cause that harms no item yet.
+const WARNING: &str = "warning";
+
+/// What items have in common that are not safe. The first that is true of one counts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Why {
+    /// The worker that reaches their disks is silent.
+    Silent(WorkerId),
+    /// No worker runs where their disks are.
+    NoWorker(String),
+    /// Their store is full.
+    Full(VaultId),
+    /// Their jobs wait.
+    Waits(VaultId),
+    /// Their jobs failed with the same words.
+    Failed(VaultId, String),
+    /// They are new.
+    New,
+    /// Nothing.
+    Own(ItemId),
+}
+
+#[derive(Debug)]
+struct Group {
+    /// The worst one.
+    state: ItemState,
+    items: u64,
+    first: ItemId,
+    /// A job that waits.
+    job: Option<JobId>,
+}
+
+/// Collects causes, item by item.
+pub(super) struct Causes<'s> {
+    seen: Seen<'s>,
+    board: &'s Board<'s>,
+    /// Workers by the names that people give to their machines.
+    workers: BTreeMap<&'s str, Vec<WorkerId>>,
+    silent: Vec<WorkerId>,
+    groups: BTreeMap<Why, Group>,
+    /// How many items have a damaged newest point in each vault.
+    damaged: BTreeMap<VaultId, u64>,
+    /// How many protected items depend on a silent worker, also those that are still safe.
+    stranded: BTreeMap<WorkerId, u64>,
+}
+
+impl<'s> Causes<'s> {
+    pub(super) fn new(seen: Seen<'s>, board: &'s Board<'s>) -> Self {
+        let Seen { state, presence, .. } = seen;
+        let present = state.workers().iter().filter(|(_, worker)| !worker.removed);
+        let mut workers: BTreeMap<&str, Vec<WorkerId>> = BTreeMap::new();
+        let mut silent = Vec::new();
+        for (id, worker) in present {
+            for name in [&worker.name, &worker.facts.host] {
+                workers.entry(name).or_default().push(*id);
+            }
+            if convert::worker_state(state, presence, *id, worker, seen.now_ms) == "silent" {
+                silent.push(*id);
+            }
+        }
+        Self {
+            seen,
+            board,
+            workers,
+            silent,
+            groups: BTreeMap::new(),
+            damaged: BTreeMap::new(),
+            stranded: BTreeMap::new(),
+        }
+    }
+
+    /// How many workers do not answer.
+    pub(super) fn silent(&self) -> u64 {
+        self.silent.len() as u64
+    }
+
+    pub(super) fn note(&mut self, id: ItemId, item: &Item, standing: &ItemStanding) {
+        if item.protected
+            && !self.silent.is_empty()
+            && let Why::Silent(worker) = self.why(id, item, standing, None)
+        {
+            *self.stranded.entry(worker).or_default() += 1;
+        }
+        if standing.state == ItemState::Damaged {
+            *self.damaged.entry(item.spec.vault).or_default() += 1;
+            return;
+        }
+        if !is_unsafe(standing.state) {
+            return;
+        }
+        let job = self.waiting(id);
+        let why = self.why(id, item, standing, job);
+        let group = self.groups.entry(why).or_insert_with(|| Group {
+            state: standing.state,
+            items: 0,
+            first: id,
+            job,
+        });
+        group.items += 1;
+        if rank(standing.state) < rank(group.state) {
+            group.state = standing.state;
+        }
+    }
+
+    /// The backup of an item, if it waits and could begin.
+    fn waiting(&self, id: ItemId) -> Option<JobId> {
+        let job = self.seen.state.open_backup(id)?;
+        let row = self.seen.state.jobs().get(&job)?;
+        matches!(row.state, JobState::Queued { not_before } if not_before <= self.seen.now).then_some(job)
+    }
+
+    fn why(&self, id: ItemId, item: &Item, standing: &ItemStanding, job: Option<JobId>) -> Why {
+        let Seen { state, presence, .. } = self.seen;
+        let vault = item.spec.vault;
+        let machine = state.machines().get(&id).and_then(|row| row.spec.at.id());
+        let at = machine.and_then(|machine| presence.machines().place(machine));
+        let host = item.spec.host.as_str();
+        let there = match (at, host) {
+            (Some((worker, _)), _) => vec![worker],
+            (None, "") => Vec::new(),
+            (None, host) => self.workers.get(host).cloned().unwrap_or_default(),
+        };
+        if let Some(first) = there
+            .first()
+            .filter(|_| there.iter().all(|id| self.silent.contains(id)))
+        {
+            return Why::Silent(*first);
+        }
+        if there.is_empty() && !host.is_empty() {
+            return Why::NoWorker(host.to_owned());
+        }
+        let failed = item.last_failure.as_ref().filter(|_| standing.failing);
+        let failed = failed.map(|failed| &failed.failure);
+        let is_full = presence
+            .rooms
+            .of(vault)
+            .is_some_and(|room| room.free == 0 && room.total > 0);
+        match failed {
+            Some(failed) if failed.kind == failure::Kind::Full || is_full => Why::Full(vault),
+            Some(failed) => Why::Failed(vault, shown(&failed.message)),
+            None if job.is_some() => Why::Waits(vault),
+            None if standing.state == ItemState::Never && standing.late_since.is_none() => Why::New,
+            None => Why::Own(id),
+        }
+    }
+
+    /// All causes, the worst first. `warnings` are what needs a person, too.
+    pub(super) fn told(mut self, warnings: &[(About, String)]) -> Vec<v1::Cause> {
+        // What happened to one item is its own.
+        let alone = self
+            .groups
+            .extract_if(.., |why, group| matches!(why, Why::Failed(..)) && group.items == 1);
+        let alone: Vec<Group> = alone.map(|(_, group)| group).collect();
+        self.groups
+            .extend(alone.into_iter().map(|group| (Why::Own(group.first), group)));
+
+        let mut groups: Vec<(Why, Group)> = std::mem::take(&mut self.groups).into_iter().collect();
+        groups.sort_by_cached_key(|(_, group)| {
+            let name = convert::item_name(self.seen.state, group.first);
+            (rank(group.state), Reverse(group.items), name)
+        });
+        let has_waiting = groups.iter().any(|(why, _)| matches!(why, Why::Waits(_)));
+        let vaults = self.seen.state.vaults_by_name();
+        let mut told: Vec<v1::Cause> = vaults.filter_map(|(name, id)| self.damage(name, id)).collect();
+        let dangers = warnings.iter().filter(|(about, _)| *about == About::Danger);
+        told.extend(dangers.map(|(_, sentence)| v1::Cause {
+            kind: String::from("store"),
+            state: ItemState::Failing.text().to_owned(),
+            what: sentence.clone(),
+            ..v1::Cause::default()
+        }));
+        let (mut others, mut own) = (Vec::new(), 0);
+        for (why, group) in &groups {
+            own += usize::from(matches!(why, Why::Own(_)));
+            match why {
+                Why::Own(_) if own > OWN_MAX => others.push(group.state),
+                _ => told.push(self.cause(why, group)),
+            }
+        }
+        told.extend(others.first().map(|state| more(*state, others.len() as u64)));
+        let has_items = |id: &WorkerId| groups.iter().any(|(why, _)| *why == Why::Silent(*id));
+        let idle = self.silent.iter().filter(|id| !has_items(id));
+        told.extend(idle.map(|id| self.silent_worker(*id, WARNING)));
+        let is_news = |about: About| match about {
+            About::Host | About::Damage | About::Danger => false,
+            About::Wait => !has_waiting,
+            _ => true,
+        };
+        let warnings = warnings.iter().filter(|(about, _)| is_news(*about));
+        told.extend(warnings.map(|(about, sentence)| v1::Cause {
+            kind: String::from(match about {
+                About::Vault | About::Damage => "vault",
+                About::Store | About::Danger => "store",
+                About::Wait => "limit",
+                About::Cluster | About::Host => "cluster",
+            }),
+            state: WARNING.to_owned(),
+            what: sentence.clone(),
+            ..v1::Cause::default()
+        }));
+        told
+    }
+
+    /// All damage in a vault, as one cause.
+    fn damage(&self, name: &str, id: VaultId) -> Option<v1::Cause> {
+        let state = self.seen.state;
+        if !is_damaged(state, id) {
+            return None;
+        }
+        let (items, vault) = (self.damaged.get(&id).copied().unwrap_or(0), shell::word(name));
+        Some(v1::Cause {
+            kind: String::from("damage"),
+            name: name.to_owned(),
+            state: ItemState::Damaged.text().to_owned(),
+            what: match state.points_in(id).harmed {
+                0 => format!("A verify found damage in vault {name}"),
+                1 => format!("1 recovery point of vault {name} is damaged"),
+                points => format!("{points} recovery points of vault {name} are damaged"),
+            },
+            why: match items {
+                0 => String::from("No protected item has a damaged newest point. Check the store."),
+                items => format!(
+                    "The newest point of {} is damaged. Back up now, and check the store.",
+                    items_text(items)
+                ),
+            },
+            items,
+            which: (items > 0).then(|| v1::ListItemsRequest {
+                vault: name.to_owned(),
+                ..with_state(ItemState::Damaged.text())
+            }),
+            hint: match state.found_wrong(id) {
+                Some(verified) => format!("tresor job show {}", verified.job),
+                None => format!("tresor point list --vault {vault}"),
+            },
+        })
+    }
+
+    fn cause(&self, why: &Why, group: &Group) -> v1::Cause {
+        let state = self.seen.state;
+        let items = items_text(group.items);
+        let vault = |id: &VaultId| convert::vault_name(state, *id);
+        let in_vault = |id: &VaultId| v1::ListItemsRequest {
+            vault: vault(id),
+            state: group.state.text().to_owned(),
+            ..v1::ListItemsRequest::default()
+        };
+        let cause = match why {
+            Why::Silent(worker) => return self.silent_worker(*worker, group.state.text()),
+            Why::NoWorker(host) => v1::Cause {
+                kind: String::from("host"),
+                name: host.clone(),
+                what: format!("No worker runs on {host}"),
+                why: format!("It holds the disks of {items}. Start a worker on it, or change the items."),
+                which: Some(on_host(host)),
+                hint: String::from("tresor worker list"),
+                ..v1::Cause::default()
+            },
+            Why::Full(id) => v1::Cause {
+                kind: String::from("store"),
+                name: vault(id),
+                what: match self.seen.presence.rooms.of(*id) {
+                    Some(room) => format!("The store of vault {} has {} left", vault(id), human::size(room.free)),
+                    None => format!("The store of vault {} is full", vault(id)),
+                },
+                why: format!("{items} cannot be backed up. Add space, or keep fewer points."),
+                which: Some(in_vault(id)),
+                hint: format!("tresor vault show {}", shell::word(&vault(id))),
+                ..v1::Cause::default()
+            },
+            Why::Waits(id) => self.wait(&vault(id), group, in_vault(id)),
+            Why::Failed(id, message) => v1::Cause {
+                kind: String::from("vault"),
+                name: vault(id),
+                what: format!("{items} failed for the same reason: {message}"),
+                why: hint_of(state, group.first),
+                which: Some(in_vault(id)),
+                hint: explain_item(state, group.first),
+                ..v1::Cause::default()
+            },
+            Why::New => v1::Cause {
+                kind: String::from("item"),
+                name: match group.items {
+                    1 => convert::item_name(state, group.first),
+                    _ => String::new(),
+                },
+                what: match group.items {
+                    1 => format!("{} has no recovery point yet", convert::item_name(state, group.first)),
+                    _ => format!("{items} have no recovery point yet"),
+                },
+                why: self.what(group.first),
+                which: Some(with_state(ItemState::Never.text())),
+                hint: explain_item(state, group.first),
+                ..v1::Cause::default()
+            },
+            Why::Own(id) => v1::Cause {
+                kind: String::from("item"),
+                name: convert::item_name(state, *id),
+                what: format!("{} is not safe", convert::item_name(state, *id)),
+                why: self.what(group.first),
+                which: Some(v1::ListItemsRequest {
+                    text: convert::item_name(state, *id),
+                    ..with_state(group.state.text())
+                }),
+                hint: explain_item(state, *id),
+                ..v1::Cause::default()
+            },
+        };
+        v1::Cause {
+            state: group.state.text().to_owned(),
+            items: group.items,
+            ..cause
+        }
+    }
+
+    /// Why an item is not safe, in its own words.
+    fn what(&self, id: ItemId) -> String {
+        let state = self.seen.state;
+        let Some(item) = state.items().get(&id) else {
+            return String::new();
+        };
+        let standing = self.board.item(state, id, item);
+        match (standing.state, standing.late_since) {
+            (ItemState::Failing, _) => failing_because(item),
+            (ItemState::Late, Some(since)) => self.board.late_because(state, item, since),
+            _ => never_because(state, id, item, &standing),
+        }
+    }
+
+    fn silent_worker(&self, id: WorkerId, state: &str) -> v1::Cause {
+        let (seen, items) = (self.seen, self.stranded.get(&id).copied().unwrap_or(0));
+        let name = convert::worker_name(seen.state, id);
+        let heard = seen.presence.heard(id);
+        let since = heard.map(|heard| seen.now.plus(-seen.now_ms.saturating_sub(heard.at).cast_signed()));
+        v1::Cause {
+            kind: String::from("host"),
+            what: match since {
+                Some(since) => format!("{name} has not answered since {since}"),
+                None => format!("{name} does not answer"),
+            },
+            why: match items {
+                0 => String::from("No item depends on it alone."),
+                1 => String::from(
+                    "1 item has its disks there, and cannot be backed up. Existing points can be restored elsewhere.",
+                ),
+                items => format!(
+                    "{items} items have their disks there, and cannot be backed up. Existing points can be restored elsewhere."
+                ),
+            },
+            which: (items > 0).then(|| v1::ListItemsRequest {
+                state: String::new(),
+                ..on_host(&name)
+            }),
+            name,
+            state: state.to_owned(),
+            items,
+            hint: String::from("tresor worker list"),
+        }
+    }
+
+    /// Why jobs of a vault wait: what the first of them waits for.
+    fn wait(&self, vault: &str, group: &Group, which: v1::ListItemsRequest) -> v1::Cause {
+        let Seen {
+            state, presence, plans, ..
+        } = self.seen;
+        let waiting = group.job.and_then(|job| {
+            let waiting = explain(state, presence, plans, job, self.seen.now, self.seen.now_ms)?;
+            Some((job, waiting))
+        });
+        let limit = match &waiting {
+            Some((_, Waiting::NoWorker(workers))) => workers.iter().find_map(|(_, unfit)| match unfit {
+                Unfit::Limited { limit, max } => Some(format!("{limit} is limited to {max} jobs at a time")),
+                Unfit::Busy => Some(String::from("all workers are busy")),
+                _ => None,
+            }),
+            _ => None,
+        };
+        let is_limit = limit.is_some() || matches!(waiting, Some((_, Waiting::VaultBusy)));
+        let why = limit.or_else(|| waiting.as_ref().map(|(_, waiting)| waiting.to_string()));
+        v1::Cause {
+            kind: String::from(if is_limit { "limit" } else { "vault" }),
+            name: vault.to_owned(),
+            what: format!("{} wait for their backups in vault {vault}", items_text(group.items)),
+            why: why.unwrap_or_default(),
+            which: Some(which),
+            hint: waiting.map_or_else(String::new, |(job, _)| format!("tresor explain job {job}")),
+            ..v1::Cause::default()
+        }
+    }
+}
+
+fn with_state(state: &str) -> v1::ListItemsRequest {
+    v1::ListItemsRequest {
+        state: state.to_owned(),
+        ..v1::ListItemsRequest::default()
+    }
+}
+
+fn on_host(host: &str) -> v1::ListItemsRequest {
+    v1::ListItemsRequest {
+        host: host.to_owned(),
+        ..with_state(Wanted::NOT_SAFE)
+    }
+}
+
+/// Items that are not told one by one.
+fn more(worst: ItemState, count: u64) -> v1::Cause {
+    v1::Cause {
+        kind: String::from("item"),
+        state: worst.text().to_owned(),
+        what: format!("{count} more are not safe, each for its own reason"),
+        items: count,
+        which: Some(with_state(Wanted::NOT_SAFE)),
+        ..v1::Cause::default()
+    }
+}
+
+fn items_text(count: u64) -> String {
+    match count {
+        1 => String::from("1 item"),
+        count => format!("{count} items"),
+    }
+}
+
+fn explain_item(state: &State, id: ItemId) -> String {
+    format!("tresor explain item {}", shell::word(&convert::item_name(state, id)))
+}
+
+/// What helps against the newest failure of an item.
+fn hint_of(state: &State, id: ItemId) -> String {
+    let failed = state.items().get(&id).and_then(|item| item.last_failure.as_ref());
+    failed.map(|failed| shown(&failed.failure.hint)).unwrap_or_default()
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

@@ -1,0 +1,299 @@
+//! How all items stand at one moment. It costs a look at each of them, so it is made once for everybody who asks in the same two seconds.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use jiff::tz::TimeZone;
+use tresor_proto::v1;
+use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
+
+use super::causes::Causes;
+use super::history::History;
+use super::{Items, Seen, attention};
+use crate::lead::presence::Presence;
+use crate::machine::machine_at;
+use crate::standing::{Board, ItemState, count};
+use crate::state::State;
+use crate::state::entry::Time;
+use crate::state::rows::Item;
+
+/// What "tonight" is: so long before and after now, milliseconds.
+const NIGHT_MS: i64 = 12 * 3600 * 1000;
+
+/// An item, as far as lists are ordered by it.
+#[derive(Debug, Clone, Copy)]
+struct Row {
+    item: ItemId,
+    state: ItemState,
+    newest: Option<Time>,
+}
+
+/// All items at one moment.
+#[derive(Debug)]
+pub struct Census {
+    /// When it was made, by the monotonic clock.
+    pub made_ms: u64,
+    /// The next entry of the audit trail then. Whatever a person changes makes another one.
+    pub audited: u64,
+    pub history: Arc<History>,
+    pub(super) items: Items,
+    pub(super) attention: Vec<String>,
+    pub(super) causes: Vec<v1::Cause>,
+    pub(super) silent: u64,
+    pub(super) tonight: v1::Tonight,
+    /// By name.
+    rows: Vec<Row>,
+}
+
+impl Census {
+    /// `before` is an earlier one, from which something may still be good.
+    pub fn of(seen: Seen<'_>, zone: &TimeZone, before: Option<&Self>) -> Self {
+        let Seen { state, now, .. } = seen;
+        let history = before.map(|before| &before.history).filter(|known| known.is_good(now));
+        let history = history.map_or_else(|| Arc::new(History::of(state, zone, now)), Arc::clone);
+        let board = Board::new(state, seen.plans, now);
+        let hosts = attention::hosts(state);
+        let (mut items, mut causes) = (Items::default(), Causes::new(seen, &board));
+        let mut rows = Vec::with_capacity(state.items().len());
+        let mut tonight = v1::Tonight::default();
+        for (_, id) in state.items_by_name_from("", ItemId([0; 16])) {
+            let Some(item) = state.items().get(&id) else {
+                continue;
+            };
+            let standing = board.item(state, id, item);
+            items.note(seen, (&board, &hosts), (id, item), &standing);
+            causes.note(id, item, &standing);
+            let newest = standing.newest.map(|(_, time)| time);
+            tonight.done += u64::from(newest.is_some_and(|time| now.since(time) < NIGHT_MS));
+            let is_due = |due: Time| due.since(now) < NIGHT_MS;
+            tonight.to_come += u64::from(item.protected && standing.next_due.is_some_and(is_due));
+            rows.push(Row {
+                item: id,
+                state: standing.state,
+                newest,
+            });
+        }
+        let silent = causes.silent();
+        let warnings = attention::told(seen, &items);
+        Self {
+            made_ms: seen.now_ms,
+            audited: state.marks().audit_next,
+            history,
+            causes: causes.told(&warnings),
+            attention: attention::sentences(warnings, &items),
+            silent,
+            tonight,
+            items,
+            rows,
+        }
+    }
+
+    /// Of all items.
+    pub(super) fn counts(&self) -> v1::ItemCounts {
+        let mut counts = v1::ItemCounts::default();
+        self.rows.iter().for_each(|row| count(&mut counts, row.state, 1));
+        counts
+    }
+
+    /// Looks for items. The order is that of the moment when this was made.
+    pub fn find(&self, state: &State, presence: &Presence, search: &Search<'_>) -> Found {
+        let hosts = hosts_meant(state, search.host);
+        let words: Vec<String> = search.text.split_whitespace().map(str::to_lowercase).collect();
+        let takes_all = !search.narrows();
+        let fits = |row: &&Row| {
+            takes_all
+                || state
+                    .items()
+                    .get(&row.item)
+                    .is_some_and(|item| search.takes((state, presence), (row.item, item), (&hosts, &words)))
+        };
+        let mut counts = v1::ItemCounts::default();
+        let mut found: Vec<&Row> = Vec::new();
+        for row in self.rows.iter().filter(fits) {
+            count(&mut counts, row.state, 1);
+            if search.wanted.has(row.state) {
+                found.push(row);
+            }
+        }
+        // Those that are alike stay by name.
+        match search.order {
+            Order::Name => {}
+            Order::State => found.sort_by_key(|row| rank(row.state)),
+            Order::Age => found.sort_by_key(|row| row.newest),
+            Order::Size => found.sort_by_cached_key(|row| Reverse(self.history.size_of(row.item))),
+        }
+        Found {
+            items: found.into_iter().map(|row| row.item).collect(),
+            counts,
+        }
+    }
+}
+
+/// The place of a state in a list that begins with what is not safe.
+pub(super) fn rank(state: ItemState) -> usize {
+    match state {
+        ItemState::Damaged => 0,
+        ItemState::Failing => 1,
+        ItemState::Never => 2,
+        ItemState::Late => 3,
+        ItemState::NoSchedule => 4,
+        ItemState::Ok => 5,
+        ItemState::Unprotected => 6,
+    }
+}
+
+/// Whether an item has no whole point that is as new as its policy asks for.
+pub(super) fn is_unsafe(state: ItemState) -> bool {
+    matches!(
+        state,
+        ItemState::Damaged | ItemState::Failing | ItemState::Never | ItemState::Late
+    )
+}
+
+/// Items in which states are looked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wanted {
+    All,
+    NotSafe,
+    Only(ItemState),
+}
+
+impl Wanted {
+    /// The name of all that are not safe.
+    pub const NOT_SAFE: &str = "not safe";
+
+    pub fn read(text: &str) -> Option<Self> {
+        match text {
+            "" => Some(Self::All),
+            Self::NOT_SAFE | "not-safe" => Some(Self::NotSafe),
+            text => ItemState::read(text).map(Self::Only),
+        }
+    }
+
+    fn has(self, state: ItemState) -> bool {
+        match self {
+            Self::All => true,
+            Self::NotSafe => is_unsafe(state),
+            Self::Only(only) => state == only,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    Name,
+    /// What is not safe comes first.
+    State,
+    /// The oldest newest point comes first.
+    Age,
+    /// The largest comes first.
+    Size,
+}
+
+impl Order {
+    pub const NAMES: [&str; 4] = ["name", "state", "age", "size"];
+
+    pub fn read(text: &str) -> Option<Self> {
+        match text {
+            "" | "name" => Some(Self::Name),
+            "state" => Some(Self::State),
+            "age" => Some(Self::Age),
+            "size" => Some(Self::Size),
+            _ => None,
+        }
+    }
+}
+
+/// What is looked for. What is empty is not asked for.
+#[derive(Debug, Clone)]
+pub struct Search<'m> {
+    /// Words that have to be in its name, host, labels or policy.
+    pub text: &'m str,
+    pub host: &'m str,
+    pub vault: Option<VaultId>,
+    pub policy: Option<PolicyId>,
+    pub labels: &'m BTreeMap<String, String>,
+    pub wanted: Wanted,
+    pub order: Order,
+}
+
+impl Search<'_> {
+    /// Whether it asks for anything but states.
+    fn narrows(&self) -> bool {
+        let has_text = !self.text.trim().is_empty() || !self.host.is_empty() || !self.labels.is_empty();
+        has_text || self.vault.is_some() || self.policy.is_some()
+    }
+
+    fn takes(
+        &self,
+        (state, presence): (&State, &Presence),
+        (id, item): (ItemId, &Item),
+        (hosts, words): (&BTreeSet<&str>, &[String]),
+    ) -> bool {
+        let spec = &item.spec;
+        let is_there = self.vault.is_none_or(|vault| spec.vault == vault)
+            && (self.policy.is_none() || spec.policy == self.policy)
+            && has_labels(&spec.labels, self.labels);
+        if !is_there || hosts.is_empty() && words.is_empty() {
+            return is_there;
+        }
+        let at = machine_at(state, presence, id);
+        let is_on = hosts.is_empty() || hosts.contains(spec.host.as_str()) || hosts.contains(at.as_str());
+        let policy = spec.policy.and_then(|policy| state.policies().get(&policy));
+        let policy = policy.map_or("", |policy| &policy.spec.name);
+        let texts = [&spec.name, &spec.host, &at, policy];
+        let has_word = |word: &String| {
+            let mut labels = spec.labels.iter();
+            texts.iter().any(|text| has_word(text, word)) || labels.any(|label| is_label(label, word))
+        };
+        is_on && words.iter().all(has_word)
+    }
+}
+
+/// What was found.
+pub struct Found {
+    /// In the order that was asked for.
+    pub items: Vec<ItemId>,
+    /// Those of other states, too.
+    pub counts: v1::ItemCounts,
+}
+
+/// The machine that people mean by a name: a worker has one of its own, and one of its host.
+fn hosts_meant<'s>(state: &'s State, name: &'s str) -> BTreeSet<&'s str> {
+    if name.is_empty() {
+        return BTreeSet::new();
+    }
+    let workers = state.workers().values().filter(|worker| !worker.removed);
+    let names = workers.map(|worker| [worker.name.as_str(), worker.facts.host.as_str()]);
+    let names = names.filter(|names| names.contains(&name)).flatten();
+    names.filter(|name| !name.is_empty()).chain([name]).collect()
+}
+
+/// Whether a text has a word, in any case. The word has to be in lower case.
+pub fn has_word(text: &str, word: &str) -> bool {
+    if !text.is_ascii() {
+        return text.to_lowercase().contains(word);
+    }
+    let mut parts = text.as_bytes().windows(word.len().max(1));
+    parts.any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Whether a word is in a label, or is one: `tier=gold`.
+fn is_label((key, value): (&String, &String), word: &str) -> bool {
+    match word.split_once('=') {
+        Some((wanted, part)) => key.to_lowercase() == wanted && (part.is_empty() || has_word(value, part)),
+        None => has_word(key, word) || has_word(value, word),
+    }
+}
+
+/// Whether all labels that are asked for are there; one with an empty value asks for the label alone.
+pub fn has_labels(labels: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> bool {
+    wanted
+        .iter()
+        .all(|(key, value)| labels.get(key).is_some_and(|found| value.is_empty() || found == value))
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;

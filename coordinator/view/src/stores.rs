@@ -1,0 +1,137 @@
+//! The stores of a vault that has several, as messages. Pure.
+
+use tresor_proto::v1;
+use tresor_vocabulary::failure;
+use tresor_vocabulary::ids::{PointId, VaultId};
+
+use super::error::shown;
+use super::fields::{span_text, time_text};
+use crate::lead::copies::{is_unanswered, last_check};
+use crate::state::State;
+use crate::state::command::{Fault, StoreTask};
+use crate::state::entry::Time;
+use crate::state::rows::JobState;
+use crate::state::stores::{Standing, Store};
+
+/// How a store stands, in a word.
+pub fn state_text(state: &State, vault: VaultId, number: u16) -> &'static str {
+    let store = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
+    match (store.map(|store| &store.standing), fault_of(state, vault, number)) {
+        (Some(Standing::Going), _) => "being deleted",
+        (_, Some((Fault::TakenOver, ..))) => Fault::TakenOver.word(),
+        (Some(Standing::Drained), _) => "drained",
+        (Some(Standing::Doubted { why, .. }), _) if why.is_empty() => "copying",
+        (Some(Standing::Doubted { .. }), _) => "doubted",
+        (_, Some((fault, ..))) => fault.word(),
+        (_, None) => "whole",
+    }
+}
+
+/// Why the cluster cannot use a store, and since when: by its claims, or by the copy jobs that fail there.
+pub(crate) fn fault_of(state: &State, vault: VaultId, number: u16) -> Option<(Fault, Time, &str)> {
+    let seen = state.condition(vault, number).and_then(|known| known.fault.as_ref());
+    let seen = seen.map(|(fault, since, why)| (*fault, *since, why.as_str()));
+    let store = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
+    let copied = store.and_then(|store| {
+        let failing = store.failing.as_ref();
+        let why = failing.map_or("copy jobs do not reach it", |failing| &failing.newest.failure.message);
+        let since = failing.map(|failing| failing.since).or(store.away)?;
+        // A store that never had a copy endangers none.
+        let is_away = store.heard.is_some() && (store.away.is_some() || is_unanswered(state, store));
+        match is_taken_over(store) {
+            true => Some((Fault::TakenOver, since, why)),
+            false => is_away.then_some((Fault::Away, since, why)),
+        }
+    });
+    seen.or(copied)
+}
+
+/// Whether whoever copies there found a claim above ours.
+pub(crate) fn is_taken_over(store: &Store) -> bool {
+    let newest = store.failing.as_ref().map(|failing| failing.newest.failure.kind);
+    newest == Some(failure::Kind::Fenced)
+}
+
+/// Why a store stays, although another one has everything and is to take its place.
+fn stays_because(state: &State, vault: VaultId, number: u16) -> Option<String> {
+    let mut stores = state.stores().get(&vault)?.stores.iter();
+    let takes_over = |(new, store): (&u16, &Store)| {
+        store.replaces == Some(number) && store.counts() && state.lacks_from(vault, *new).is_none()
+    };
+    let (new, _) = stores.find(|store| takes_over(*store))?;
+    if let Err(refusal) = state.check_removal_with(vault, number, false, &|other| other == *new) {
+        return Some(shown(&refusal.to_string()));
+    }
+    let (check, _) = last_check(state, vault, *new, state.now())?;
+    let failure = check
+        .attempts
+        .last()?
+        .failure
+        .as_ref()
+        .filter(|_| check.state == JobState::Failed)?;
+    Some(format!(
+        "the new store could not be checked: {}",
+        shown(&failure.message)
+    ))
+}
+
+/// The stores of a vault that can restore a point alone; none if the vault has one store.
+pub fn whole_in(state: &State, vault: VaultId, point: PointId) -> Vec<u32> {
+    let row = state.stores().get(&vault).filter(|row| !row.is_alone());
+    let numbers = row.into_iter().flat_map(|row| row.stores.keys());
+    let whole = numbers.filter(|number| state.restores(vault, **number, point));
+    whole.map(|number| (*number).into()).collect()
+}
+
+/// One of them; none if the vault has no such store.
+pub fn message(state: &State, vault: VaultId, number: u16) -> Option<v1::Store> {
+    let store = state.stores().get(&vault)?.stores.get(&number)?;
+    let (behind, left_out) = (state.behind(vault, number), state.left_out_of(vault, number));
+    let why = match &store.standing {
+        Standing::Doubted { why, .. } => shown(why),
+        Standing::Counts { .. } if left_out > 0 => {
+            format!("damaged points that nobody could copy there: {left_out}")
+        }
+        _ => String::new(),
+    };
+    let mut tasks = [StoreTask::Copy, StoreTask::Empty].into_iter();
+    let job = tasks.find_map(|task| state.open_store_job(vault, number, task));
+    let failing = store.failing.as_ref();
+    let suspicion = state
+        .condition(vault, number)
+        .and_then(|known| known.suspicions.first());
+    Some(v1::Store {
+        number: number.into(),
+        url: store.url.clone(),
+        region: store.region.clone(),
+        role: String::from(if store.follows { "follows" } else { "direct" }),
+        state: state_text(state, vault, number).to_owned(),
+        why,
+        points: match store.counts() {
+            true => state.points_in(vault).all.saturating_sub(behind.points + left_out),
+            false => 0,
+        },
+        behind_points: behind.points,
+        behind_bytes: behind.bytes,
+        behind_since: time_text(behind.since),
+        away_since: time_text(store.away),
+        read_at: time_text(store.read_at()),
+        job: job.map_or(0, |job| job.0),
+        read_every: span_text(store.read_every),
+        error: failing
+            .map(|failing| failing.newest.failure.message.as_str())
+            .or(fault_of(state, vault, number).map(|(.., why)| why))
+            .or(suspicion.map(|suspicion| suspicion.why.as_str()))
+            .map(shown)
+            .unwrap_or_default(),
+        old_keys_since: time_text(state.old_keys_since(vault, number)),
+        stays_because: stays_because(state, vault, number).unwrap_or_default(),
+    })
+}
+
+/// All of them; none if the vault has one store.
+pub fn messages(state: &State, vault: VaultId) -> Vec<v1::Store> {
+    let row = state.stores().get(&vault).filter(|row| !row.is_alone());
+    let numbers = row.into_iter().flat_map(|row| row.stores.keys());
+    numbers.filter_map(|number| message(state, vault, *number)).collect()
+}

@@ -1,0 +1,149 @@
+//! The one answer to "is it safe?". The console, `status`, reports, metrics and notifications all show what [`verdict`] says. Pure.
+//!
+//! Damage comes first. Then come items without a current point, and stores in danger. Warnings about the cluster itself, such as a silent worker, change the
+//! verdict only when an item becomes late.
+
+use tresor_proto::v1;
+use tresor_vocabulary::human;
+use tresor_vocabulary::ids::VaultId;
+
+use super::error::shown;
+use super::stores::fault_of;
+use crate::state::State;
+use crate::state::command::Fault;
+use crate::state::entry::Time;
+use crate::state::rows::VaultState;
+
+pub const SAFE: &str = "safe";
+pub const NOT_SAFE: &str = "not safe";
+pub const DAMAGED: &str = "damaged";
+
+/// Why the points in a store are in danger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Danger<'s> {
+    pub store: u16,
+    pub url: &'s str,
+    /// None: nobody knows.
+    pub since: Option<Time>,
+    /// The rest of a sentence that begins with the store.
+    pub what: String,
+    pub cure: String,
+}
+
+/// The worst danger of each store of a vault.
+pub fn dangers(state: &State, id: VaultId) -> Vec<Danger<'_>> {
+    let vault = state
+        .vaults()
+        .get(&id)
+        .filter(|row| matches!(row.state, VaultState::Ready(_)));
+    let Some(name) = vault.map(|row| &row.spec.name) else {
+        return Vec::new();
+    };
+    let danger = |(store, url)| {
+        let known = state.condition(id, store);
+        let (since, what, cure) = if let Some((fault, since, why)) = fault_of(state, id, store) {
+            let (what, cure) = match fault {
+                Fault::TakenOver => (
+                    "was taken over, so no backup counts here",
+                    "The other site holds the vault now. Take this store out only if both sites are to go on apart",
+                ),
+                Fault::Lost => ("no longer has the vault", "Mount its disk, or replace the store"),
+                Fault::Away => ("does not answer", "Mend it, or replace the store"),
+            };
+            (Some(since), format!("{what}: {}", shown(why)), cure.to_owned())
+        } else if let Some(suspicion) = known?.suspicions.first() {
+            let what = format!("may have lost data: {}", shown(&suspicion.why));
+            let cure = format!("A verify follows by itself, or run: tresor vault verify {name} --level all");
+            (Some(suspicion.since), what, cure)
+        } else {
+            let date = Some(&known?.lifecycle.expiry).filter(|date| !date.is_empty())?;
+            let what = format!(
+                "has an expiry rule, which deletes objects that points need, one of them on {}",
+                shown(date)
+            );
+            let cure = format!("Remove the rule from the bucket, then run: tresor vault verify {name} --level names");
+            (None, what, cure)
+        };
+        Some(Danger {
+            store,
+            url,
+            since,
+            what,
+            cure,
+        })
+    };
+    state.stores_of(id).into_iter().filter_map(danger).collect()
+}
+
+/// Whether stored data of a vault are known to be lost.
+pub(crate) fn is_damaged(state: &State, id: VaultId) -> bool {
+    state.points_in(id).harmed > 0 || state.found_wrong(id).is_some()
+}
+
+/// The verdict on some vaults, and on their items.
+pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1::ItemCounts) -> v1::Verdict {
+    let (mut points, mut damaged, mut stores) = (0, 0, 0);
+    for id in vaults {
+        points += state.points_in(id).harmed as usize;
+        damaged += usize::from(is_damaged(state, id));
+        stores += dangers(state, id).len();
+    }
+    let unsafe_items = items.damaged + items.failing + items.never + items.late;
+    let protected = unsafe_items + items.ok + items.no_schedule;
+    let are = |count: usize| if count == 1 { "is" } else { "are" };
+    let mut parts = Vec::new();
+    if points > 0 {
+        parts.push(format!(
+            "{} {} damaged",
+            human::many(points, "recovery point"),
+            are(points)
+        ));
+    } else if damaged > 0 {
+        parts.push(format!("a verify found damage in {}", human::many(damaged, "vault")));
+    }
+    match (unsafe_items, protected) {
+        (0, _) => {}
+        (1, 1) => parts.push(String::from("your item is not safe")),
+        (count, all) => parts.push(format!(
+            "{} of {} items {} not safe",
+            human::count(count),
+            human::count(all),
+            are(count as usize)
+        )),
+    }
+    if stores > 0 {
+        parts.push(format!("{} {} in danger", human::many(stores, "store"), are(stores)));
+    }
+    let state = match () {
+        () if damaged > 0 => DAMAGED,
+        () if !parts.is_empty() => NOT_SAFE,
+        () => SAFE,
+    };
+    let summary = match protected {
+        _ if !parts.is_empty() => parts.join("; "),
+        0 => String::from("nothing is protected"),
+        1 => String::from("your item is safe"),
+        all => format!("all {} items are safe", human::count(all)),
+    };
+    v1::Verdict {
+        state: state.to_owned(),
+        summary,
+    }
+}
+
+/// The verdict on the whole cluster.
+pub fn of_cluster(state: &State, items: &v1::ItemCounts) -> v1::Verdict {
+    verdict(state, state.vaults().iter().map(|(id, _)| *id), items)
+}
+
+/// The verdict on the data in one vault, whatever its items lack.
+pub fn of_vault(state: &State, id: VaultId) -> v1::Verdict {
+    let mut verdict = verdict(state, std::iter::once(id), &v1::ItemCounts::default());
+    if verdict.state == SAFE {
+        verdict.summary = String::from("no damage is known");
+    }
+    verdict
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,131 @@
+//! Serves an image through our own `qemu-nbd`, and connects our client to it.
+
+use std::time::Duration;
+
+use tokio::net::UnixStream;
+
+use super::server::Server;
+use super::{Node, QemuError};
+use crate::blocking::blocking;
+use crate::nbd::{CONNECTIONS, NbdClient, NbdError, NbdOptions, NbdStream};
+
+const PROGRAM: &str = "qemu-nbd";
+
+/// The longest that opening an image may take: QEMU reads tables first.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest that a request may take: a slow disk under a busy host, but not a dead one.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest that closing may take: everything that is not on disk yet goes there.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long a server whose connection broke may take to tell why.
+const LAST_WORDS: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// For reading, through the page cache.
+    Read,
+    /// For reading, past the page cache.
+    ReadDirect,
+    Write,
+    /// For filling a new image that nobody else sees yet. Formats ask for their tables to be on disk before data, which costs a multiple and helps nobody
+    /// here: flushes are passed over, and whoever publishes the file syncs it first.
+    Fill,
+}
+
+#[derive(Debug)]
+pub struct QemuExport {
+    pub client: NbdClient,
+    server: Server,
+}
+
+impl QemuExport {
+    /// Starts a server for the image and connects to it.
+    pub async fn open(node: &Node, access: Access) -> Result<Self, QemuError> {
+        Self::start(node, access, None).await
+    }
+
+    /// The same for reading, with a whole bitmap of the image: its name, and that of its metadata context.
+    ///
+    /// ◆ The node must have no image below it. The server would take a bitmap of that name from there, too.
+    pub async fn open_marked(node: &Node, bitmap: (&str, String)) -> Result<Self, QemuError> {
+        debug_assert!(node.backing.is_none());
+        Self::start(node, Access::Read, Some(bitmap)).await
+    }
+
+    async fn start(node: &Node, access: Access, bitmap: Option<(&str, String)>) -> Result<Self, QemuError> {
+        let read_only = matches!(access, Access::Read | Access::ReadDirect);
+        let name = node.pseudo_name(read_only).ok_or(QemuError::Name)?;
+        let cache = match access {
+            Access::ReadDirect => "none",
+            Access::Read | Access::Write => "writeback",
+            Access::Fill => "unsafe",
+        };
+        let mut arguments = vec![format!("--shared={CONNECTIONS}"), format!("--cache={cache}")];
+        if read_only {
+            arguments.push("--read-only".to_owned());
+        } else {
+            arguments.push("--discard=unmap".to_owned());
+        }
+        arguments.extend(bitmap.iter().map(|(bitmap, _)| format!("--bitmap={bitmap}")));
+        arguments.extend(["--".to_owned(), name]);
+
+        let (server, streams) = blocking(move || Server::start(arguments, CONNECTIONS)).await?;
+        let streams = streams
+            .into_iter()
+            .map(|s| UnixStream::from_std(s).map(NbdStream::from));
+        let streams = streams
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|source| QemuError::Start {
+                program: PROGRAM,
+                source,
+            })?;
+        let options = NbdOptions {
+            timeout: REQUEST_TIMEOUT,
+            handshake_timeout: OPEN_TIMEOUT,
+            // Then QEMU accepts any offset and length, and aligns them itself.
+            block_sizes: false,
+            contexts: bitmap.into_iter().map(|(_, context)| context).collect(),
+            ..NbdOptions::default()
+        };
+        match NbdClient::over(streams, &options).await {
+            Ok(client) => Ok(Self { client, server }),
+            Err(error) => Err(explain(&server, error).await),
+        }
+    }
+
+    /// Finds out why a request failed: if the server has ended, its last words say more.
+    pub async fn explain(&self, error: NbdError) -> QemuError {
+        explain(&self.server, error).await
+    }
+
+    /// Hangs up and waits until the server has written everything and ended.
+    pub async fn close(&self) -> Result<(), QemuError> {
+        self.client.disconnect().await;
+        match self.server.ended(CLOSE_TIMEOUT).await {
+            Some(ended) if ended.is_success => Ok(()),
+            Some(ended) => Err(ended.into_error()),
+            None => Err(QemuError::TimedOut {
+                program: PROGRAM,
+                what: "end",
+                after: CLOSE_TIMEOUT,
+            }),
+        }
+    }
+
+    /// Ends the server by force, and waits until it is gone: as long as the system writes for it.
+    pub async fn kill(&self) {
+        self.server.kill();
+        while self.server.ended(CLOSE_TIMEOUT).await.is_none() {
+            tracing::warn!("qemu-nbd does not end although it was killed, because its disk does not answer");
+        }
+    }
+}
+
+async fn explain(server: &Server, error: NbdError) -> QemuError {
+    if matches!(error, NbdError::Disconnected { .. })
+        && let Some(ended) = server.ended(LAST_WORDS).await
+    {
+        return ended.into_error();
+    }
+    QemuError::Nbd { source: error }
+}

@@ -1,0 +1,107 @@
+//! Makes images, and asks what they have.
+
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{Cause, Node, QemuError, tool};
+use crate::blocking::blocking;
+use crate::source::DiskFormat;
+
+const PROGRAM: &str = "qemu-img";
+const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
+const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Makes an empty image that grows with its data. `path` is absolute, and an existing file is replaced.
+pub async fn create(path: &Path, format: DiskFormat, size: u64) -> Result<(), QemuError> {
+    // Use absolute paths only. QEMU reads `a:b` as a protocol and an address, but not `/a:b`.
+    if !path.is_absolute() || path.to_str().is_none() {
+        return Err(QemuError::Name);
+    }
+    let options = match format {
+        // Otherwise QEMU rounds the size up to what the geometry of an old BIOS can express.
+        DiskFormat::Vhd => "subformat=dynamic,force_size=on",
+        DiskFormat::VhdFixed => "subformat=fixed,force_size=on",
+        DiskFormat::Vhdx => "subformat=dynamic",
+        DiskFormat::Vmdk => "subformat=monolithicSparse",
+        DiskFormat::Vdi => "static=off",
+        DiskFormat::Qcow2 => "compat=1.1",
+        DiskFormat::Raw => "preallocation=off",
+    };
+    let size = size.to_string();
+    let words = ["create", "-q", "-f", format.qemu_name(), "-o", options, "--"];
+    let arguments = words
+        .iter()
+        .map(std::ffi::OsStr::new)
+        .chain([path.as_os_str(), size.as_ref()]);
+    tool::run(PROGRAM, arguments, CREATE_TIMEOUT).await.map(drop)
+}
+
+/// Writes into a qcow2 image that nobody uses what is below it: the raw disk with this name of QEMU's.
+pub async fn stand_on(image: &Path, below: &str) -> Result<(), QemuError> {
+    if !image.is_absolute() {
+        return Err(QemuError::Name);
+    }
+    let words = ["rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", below, "--"];
+    let arguments = words.iter().map(std::ffi::OsStr::new).chain([image.as_os_str()]);
+    tool::run(PROGRAM, arguments, LOOK_TIMEOUT).await.map(drop)
+}
+
+/// What a qcow2 image has beside its disk.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// The bitmaps that it had when it was closed last, without those that were removed since.
+    pub bitmaps: Vec<String>,
+    /// One of them is marked as in use: QEMU has the image open, or was killed.
+    pub is_in_use: bool,
+    /// It has internal snapshots.
+    pub has_snapshots: bool,
+    /// Its backing file, if that is a qcow2 image, too.
+    pub backing: Option<PathBuf>,
+}
+
+/// Looks into a qcow2 image. Somebody may be using it.
+pub async fn contents(image: &Path) -> Result<Contents, QemuError> {
+    if !image.is_absolute() {
+        return Err(QemuError::Name);
+    }
+    let file = image.to_owned();
+    let found = blocking(move || file.metadata()).await;
+    let node = Node {
+        is_device: found.is_ok_and(|found| found.file_type().is_block_device()),
+        ..Node::file(image, DiskFormat::Qcow2)
+    };
+    let name = node.pseudo_name(true).ok_or(QemuError::Name)?;
+    let said = tool::run(PROGRAM, ["info", "--output=json", &name], LOOK_TIMEOUT).await?;
+    let said: Value = serde_json::from_slice(&said).map_err(|error| QemuError::Failed {
+        program: PROGRAM,
+        message: error.to_string(),
+        cause: Cause::Other,
+    })?;
+    let bitmaps = said["format-specific"]["data"]["bitmaps"].as_array();
+    let bitmaps = || bitmaps.into_iter().flatten();
+    let is_in_use = |bitmap: &Value| {
+        bitmap["flags"]
+            .as_array()
+            .is_some_and(|flags| flags.contains(&"in-use".into()))
+    };
+    let backing = said["backing-filename"].as_str().filter(|name| !name.contains(':'));
+    let backing = backing.filter(|_| said["backing-filename-format"] == "qcow2");
+    Ok(Contents {
+        bitmaps: bitmaps()
+            .filter_map(|bitmap| Some(bitmap["name"].as_str()?.to_owned()))
+            .collect(),
+        is_in_use: bitmaps().any(is_in_use),
+        has_snapshots: said["snapshots"].as_array().is_some_and(|all| !all.is_empty()),
+        backing: backing.map(|name| image.with_file_name(name)),
+    })
+}
+
+/// Removes a bitmap from a qcow2 image. QEMU refuses while a process of this host uses the image.
+pub async fn remove_bitmap(image: &Path, bitmap: &str) -> Result<(), QemuError> {
+    let image = image.to_str().filter(|_| image.is_absolute()).ok_or(QemuError::Name)?;
+    let words = ["bitmap", "--remove", "-f", "qcow2", "--", image, bitmap];
+    tool::run(PROGRAM, words, CREATE_TIMEOUT).await.map(drop)
+}

@@ -1,0 +1,16 @@
+//! Runs QEMU's tools as child processes. `qemu-nbd` serves images in formats that we do not read ourselves, and `qemu-img` makes images.
+//!
+//! We describe images to QEMU by explicit nodes (`node`), because it would interpret file names. QEMU follows no reference that we have not checked.
+
+mod error;
+mod export;
+mod image;
+mod node;
+mod server;
+pub mod tool;
+
+pub use error::{Cause, QemuError};
+pub use export::{Access, QemuExport};
+pub use image::{Contents, contents, create, remove_bitmap, stand_on};
+pub use node::{Node, VhdSize};
+pub use server::{PrivateFolder, Server, Stranger};

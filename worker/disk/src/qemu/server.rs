@@ -1,0 +1,431 @@
+//! Runs our own `qemu-nbd`, and other programs that belong to us.
+//!
+//! It must never outlive us, not even after `kill -9`, and nobody else may talk to it:
+//! - Before the program starts, we make the socket and queue our connections to it. Then we remove the socket's name,
+//!   and pass the socket on as systemd does. So nobody else can ever connect, and nothing needs cleaning up.
+//! - It runs without `--persistent`, so it ends with its last client.
+//! - That rule counts only after the first handshake. So the child asks the kernel (`setpriv --pdeathsig`) to kill it
+//!   together with the thread that started it. That thread does nothing else, and stays until the child has ended. If
+//!   the parent died before the child could ask, the child sees another parent and ends by itself.
+//! - util-linux before 2.33 and BusyBox cannot ask the kernel for that. Then a shell beside the child checks every second
+//!   whether the child still has its parent, and kills it if not. It does so for as long as the handshake may take.
+
+use std::ffi::OsString;
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use rustix::process::{Pid, PidfdFlags, Signal};
+use tokio::sync::watch;
+use tresor_vocabulary::ids::{hex, random_bytes};
+
+use super::tool::{self, SAID_MAX, Said};
+use super::{Cause, QemuError};
+
+const PROGRAM: &str = "qemu-nbd";
+
+/// How `setpriv` has its program killed with the thread that starts it.
+const BIND: [&str; 3] = ["--pdeathsig", "KILL", "--"];
+
+/// Ends if we are gone; else becomes the program, with the socket on standard input as descriptor 3.
+const START: &str =
+    r#"test "$PPID" = "$1" || exit 0; shift; exec 3<&0 </dev/null; export LISTEN_PID=$$ LISTEN_FDS=1; exec "$@""#;
+
+/// The same, and looks after the program from beside it. The name is looked at first: when the program has ended, its number may be another's.
+const START_WATCHED: &str = r#"test "$PPID" = "$1" || exit 0
+exec 3<&0 </dev/null
+(
+    exec 3<&- >/dev/null 2>&1
+    for _ in 1 2 3 4 5 6 7 8 9; do for _ in 1 2 3 4 5 6 7 8 9 10; do
+        sleep 1
+        read -r name </proc/$$/comm || exit
+        case $name in sh | qemu-nbd) ;; *) exit ;; esac
+        grep -q "^PPid:[^0-9]*$1\$" /proc/$$/status || { kill -KILL $$; exit; }
+    done; done
+) &
+shift; export LISTEN_PID=$$ LISTEN_FDS=1; exec "$@""#;
+
+/// The first number of a user that nobody has: systemd's list of such numbers leaves this one and many after it free.
+const STRANGERS: u32 = 0x7000_0000;
+
+/// Ends if we are gone; else becomes a program that needs no socket. It writes no file of more than 4 GiB.
+const START_PLAIN: &str = r#"test "$PPID" = "$1" || exit 0; shift; ulimit -f 8388608; exec "$@""#;
+
+#[derive(Debug, Clone)]
+pub struct Ended {
+    program: &'static str,
+    pub(super) is_success: bool,
+    /// What it said last, or its status.
+    said: Said,
+}
+
+impl Ended {
+    pub fn is_success(&self) -> bool {
+        self.is_success
+    }
+
+    pub fn into_error(self) -> QemuError {
+        QemuError::Failed {
+            program: self.program,
+            message: self.said.message,
+            cause: self.said.cause,
+        }
+    }
+}
+
+/// A running program, mostly `qemu-nbd`. Dropping it kills it.
+#[derive(Debug)]
+pub struct Server {
+    process: OwnedFd,
+    ended: watch::Receiver<Option<Ended>>,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+impl Server {
+    /// Starts it with `arguments` and makes `connections` to it. Blocks for some milliseconds.
+    ///
+    /// # Errors
+    /// `NotInstalled`, `Start`. What is wrong with the arguments or the image shows when the connections close: see [`ended`](Self::ended).
+    pub(super) fn start(arguments: Vec<String>, connections: usize) -> Result<(Self, Vec<UnixStream>), QemuError> {
+        let failed = |source| QemuError::Start {
+            program: PROGRAM,
+            source,
+        };
+        let file = tool::find(PROGRAM).ok_or(QemuError::NotInstalled { program: PROGRAM })?;
+        let (listener, streams) = private_socket(connections).map_err(failed)?;
+
+        let (mut command, start) = match binder() {
+            Some(setpriv) => {
+                let mut command = Command::new(setpriv);
+                command.args(BIND).arg("/bin/sh");
+                (command, START)
+            }
+            None => (Command::new("/bin/sh"), START_WATCHED),
+        };
+        command
+            .args(["-c", start, "sh", &std::process::id().to_string()])
+            .arg(file)
+            .args(arguments);
+        command.stdin(OwnedFd::from(listener));
+        Ok((Self::bound(PROGRAM, command)?, streams))
+    }
+
+    /// Starts a program that gets no input, as the user `stranger`. Blocks for some milliseconds.
+    ///
+    /// Where `setpriv` cannot bind it, it may outlive us. So it has to end by itself when we are gone.
+    ///
+    /// # Errors
+    /// `NotInstalled`, `Start`.
+    pub fn start_plain(program: &'static str, arguments: Vec<OsString>, stranger: Stranger) -> Result<Self, QemuError> {
+        let file = tool::find(program).ok_or(QemuError::NotInstalled { program })?;
+        let mut command = match binder() {
+            Some(setpriv) => {
+                let mut command = Command::new(setpriv);
+                command.args(stranger.options()).args(BIND).arg("/bin/sh");
+                command
+            }
+            None => Command::new("/bin/sh"),
+        };
+        command
+            .args(["-c", START_PLAIN, "sh", &std::process::id().to_string()])
+            .arg(file)
+            .args(arguments)
+            .stdin(Stdio::null());
+        Self::bound(program, command)
+    }
+
+    /// Runs a command on a thread of its own, which lives as long as the command.
+    fn bound(program: &'static str, mut command: Command) -> Result<Self, QemuError> {
+        let failed = |source| QemuError::Start { program, source };
+        command.stdout(Stdio::null()).stderr(Stdio::piped()).env("LC_ALL", "C");
+        let (started_in, started) = std::sync::mpsc::sync_channel(1);
+        let (ended_in, ended) = watch::channel(None);
+        std::thread::Builder::new()
+            .name(program.to_owned())
+            .spawn(move || run(program, command, &started_in, &ended_in))
+            .map_err(failed)?;
+        let process = started
+            .recv()
+            .map_err(|_| failed(io::ErrorKind::Other.into()))?
+            .map_err(failed)?;
+        Ok(Self { process, ended })
+    }
+
+    /// How it ended, if it does within the time.
+    pub async fn ended(&self, within: Duration) -> Option<Ended> {
+        let mut ended = self.ended.clone();
+        // The sender is dropped only after it has reported the end.
+        let waited = tokio::time::timeout(within, ended.wait_for(Option::is_some))
+            .await
+            .ok()?;
+        waited.ok().and_then(|ended| ended.clone())
+    }
+
+    /// Ends it by force. It is no error if it ended before.
+    pub fn kill(&self) {
+        let _ = rustix::process::pidfd_send_signal(&self.process, Signal::KILL);
+    }
+}
+
+/// The `setpriv` of this machine, if it can do what is needed. It is tried once in the life of this process.
+fn binder() -> Option<&'static Path> {
+    static BINDER: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let can_bind = |setpriv: &PathBuf| can(setpriv, &[]);
+    BINDER.get_or_init(|| tool::find("setpriv").filter(can_bind)).as_deref()
+}
+
+/// Whether `setpriv` can start a program with these options.
+fn can(setpriv: &Path, options: &[String]) -> bool {
+    let mut trying = Command::new(setpriv);
+    trying.args(options).args(BIND).args(["/bin/sh", "-c", ":"]);
+    let tried = trying
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status();
+    tried.is_ok_and(|status| status.success())
+}
+
+/// The user of a program that reads what is foreign. If we are root, it is one that nobody else is: whatever takes the program over can do nothing on this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stranger(Option<u32>);
+
+impl Default for Stranger {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Stranger {
+    /// Chooses a new one. Blocks for some milliseconds.
+    pub fn new() -> Self {
+        let stranger = Self(Some(STRANGERS + (u32::from_be_bytes(random_bytes()) >> 8)));
+        let is_root = rustix::process::geteuid().is_root();
+        // A container may have few users.
+        match is_root && binder().is_some_and(|setpriv| can(setpriv, &stranger.options())) {
+            true => stranger,
+            false => Self(None),
+        }
+    }
+
+    /// Whether it is another user than we are.
+    pub fn is_other(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// How `setpriv` starts a program of this user.
+    fn options(self) -> Vec<String> {
+        let Some(number) = self.0 else { return Vec::new() };
+        // Those who may use KVM.
+        let group = std::fs::metadata("/dev/kvm").ok().map(|found| found.gid());
+        let groups = match group.filter(|group| *group != 0) {
+            Some(group) => format!("--groups={group}"),
+            None => String::from("--clear-groups"),
+        };
+        let (user, group) = (format!("--reuid={number}"), format!("--regid={number}"));
+        vec![user, group, groups, String::from("--no-new-privs")]
+    }
+
+    /// Gives the user a folder, with all that is in it now.
+    pub fn own(self, folder: &Path) -> io::Result<()> {
+        if self.is_other() {
+            for entry in std::fs::read_dir(folder)? {
+                lchown(entry?.path(), self.0, self.0)?;
+            }
+            lchown(folder, self.0, self.0)?;
+        }
+        Ok(())
+    }
+}
+
+type Started = io::Result<OwnedFd>;
+
+/// The life of the child, on a thread of its own.
+fn run(
+    program: &'static str,
+    mut command: Command,
+    started: &std::sync::mpsc::SyncSender<Started>,
+    ended: &watch::Sender<Option<Ended>>,
+) {
+    let mut child = match with_huge_pages(|| command.spawn()) {
+        Ok(child) => child,
+        Err(error) => {
+            let _ = started.send(Err(error));
+            return;
+        }
+    };
+    // Our end of the socket. The connections must break when the child has gone.
+    drop(command);
+    let opened = rustix::process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
+    let unstoppable = opened.is_err();
+    if started.send(opened.map_err(io::Error::from)).is_err() || unstoppable {
+        let _ = child.kill();
+    }
+    let mut said = Vec::new();
+    if let Some(stderr) = child.stderr.take() {
+        read_last(stderr, &mut said);
+    }
+    let end = match child.wait() {
+        Ok(status) => Ended {
+            program,
+            is_success: status.success(),
+            said: Said::read(program, &said, &format!("it ended ({status})")),
+        },
+        Err(error) => Ended {
+            program,
+            is_success: false,
+            said: Said {
+                message: error.to_string(),
+                cause: Cause::Other,
+            },
+        },
+    };
+    ended.send_replace(Some(end));
+}
+
+/// Starts a program that may have huge pages. A guest's memory is one large piece, and much quicker with them. Our own processes do without, and what they start inherits that.
+fn with_huge_pages<T>(start: impl FnOnce() -> T) -> T {
+    // The kernel has one switch for all threads.
+    static ALONE: Mutex<()> = Mutex::new(());
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let are_off = rustix::thread::transparent_huge_pages_are_disabled().unwrap_or(false);
+    // An older kernel only refuses these calls.
+    if are_off {
+        let _ = rustix::thread::disable_transparent_huge_pages(false);
+    }
+    let started = start();
+    if are_off {
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+    started
+}
+
+/// Reads to the end and keeps the last part.
+fn read_last(mut from: impl Read, said: &mut Vec<u8>) {
+    let mut piece = [0; 4096];
+    loop {
+        match from.read(&mut piece) {
+            Ok(0) => return,
+            Ok(count) => {
+                said.extend_from_slice(&piece[..count]);
+                if said.len() > 2 * SAID_MAX {
+                    said.drain(..said.len() - SAID_MAX);
+                }
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(_) => return,
+        }
+    }
+}
+
+/// A listening socket without a name, and connections that wait in its queue.
+fn private_socket(connections: usize) -> io::Result<(UnixListener, Vec<UnixStream>)> {
+    let folder = PrivateFolder::new()?;
+    let name = folder.0.join("nbd");
+    let listener = UnixListener::bind(&name)?;
+    let streams = (0..connections)
+        .map(|_| UnixStream::connect(&name))
+        .collect::<io::Result<Vec<_>>>()?;
+    for stream in &streams {
+        stream.set_nonblocking(true)?;
+    }
+    Ok((listener, streams))
+}
+
+/// Names of sockets have 107 bytes at most.
+const SOCKET_FOLDER_MAX: usize = 60;
+
+/// A folder that only we may enter; gone when dropped.
+#[derive(Debug)]
+pub struct PrivateFolder(pub PathBuf);
+
+impl PrivateFolder {
+    pub fn new() -> io::Result<Self> {
+        let temporary = std::env::temp_dir();
+        let parent = if temporary.as_os_str().len() > SOCKET_FOLDER_MAX {
+            Path::new("/tmp")
+        } else {
+            &temporary
+        };
+        Self::within(parent)
+    }
+
+    /// One for large files, if there is such a place: other temporary folders may be in memory.
+    pub fn on_disk() -> io::Result<Self> {
+        Self::within(Path::new("/var/tmp")).or_else(|_| Self::new())
+    }
+
+    fn within(parent: &Path) -> io::Result<Self> {
+        let path = parent.join(format!("tresor-{}", hex(&random_bytes::<8>())));
+        std::fs::DirBuilder::new().mode(0o700).create(&path)?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for PrivateFolder {
+    fn drop(&mut self) {
+        // At most an empty folder of ours could stay in a temporary place.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use std::os::fd::AsRawFd as _;
+
+    use super::*;
+
+    /// The value of a line in a file of `/proc`.
+    fn told(path: &str, name: &str) -> String {
+        let text = std::fs::read_to_string(path).unwrap();
+        let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        line.trim().to_owned()
+    }
+
+    #[test]
+    fn a_guest_has_huge_pages_although_we_have_none() {
+        rustix::thread::disable_transparent_huge_pages(true).unwrap();
+        let server = Server::start_plain("sleep", vec![OsString::from("60")], Stranger(None)).unwrap();
+        let id = told(&format!("/proc/self/fdinfo/{}", server.process.as_raw_fd()), "Pid:");
+        let enabled = |id: &str| told(&format!("/proc/{id}/status"), "THP_enabled:");
+        assert_eq!((enabled("self"), enabled(&id)), (String::from("0"), String::from("1")));
+    }
+
+    #[test]
+    fn a_program_that_reads_what_is_foreign_has_no_rights_here() {
+        let folder = PrivateFolder::new().unwrap();
+        std::fs::write(folder.0.join("disk"), "").unwrap();
+        let stranger = Stranger::new();
+        stranger.own(&folder.0).unwrap();
+        let user = stranger.0.unwrap_or(rustix::process::geteuid().as_raw());
+        assert_eq!(std::fs::metadata(folder.0.join("disk")).unwrap().uid(), user);
+
+        let server = Server::start_plain("sleep", vec![OsString::from("60")], stranger).unwrap();
+        let id = told(&format!("/proc/self/fdinfo/{}", server.process.as_raw_fd()), "Pid:");
+        // First it is `setpriv`, and then a shell. Its name tells nothing: it begins with that of our thread, which is "sleep", too.
+        let command = || std::fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap();
+        tresor_testkit::wait::until("the program runs", || {
+            command().split_terminator('\0').skip(1).eq(["60"])
+        });
+        let status = format!("/proc/{id}/status");
+        let users = told(&status, "Uid:");
+        assert!(
+            users.split_whitespace().all(|found| found == user.to_string()),
+            "{users}"
+        );
+        if stranger.is_other() {
+            assert_eq!(told(&status, "CapPrm:").trim_start_matches('0'), "");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Begins a new file with all that another one has, without copying it. File systems do that whose files can share blocks, as XFS and btrfs do.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
+
+use super::new_file::NewFile;
+use super::{SinkError, SinkSpec};
+use crate::source::in_use;
+
+/// The part of a file system that stays free for others: a machine stops when there is no room for what it writes.
+const KEPT_FREE: u64 = 20;
+
+/// Clones the file at the target, if the file system can. The clone takes the file's place when it is published. Until then, the file is marked as used.
+///
+/// # Errors
+/// When somebody uses the file, or another image needs it.
+pub(super) fn of(spec: &SinkSpec) -> Result<Option<NewFile>, SinkError> {
+    let path = spec.path.as_path();
+    if !can_be_replaced(path) || !has_room(path, 0) {
+        return Ok(None);
+    }
+    let asked = SinkSpec {
+        overwrite: true,
+        ..spec.clone()
+    };
+    let mut new = match NewFile::create(&asked) {
+        Ok(new) => new,
+        // No file can be made beside it.
+        Err(SinkError::Denied { .. } | SinkError::ReadOnly { .. } | SinkError::Full { .. }) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let failed = |source| SinkError::from_io("open", path, source);
+    let old = File::options().read(true).write(true).open(path).map_err(failed)?;
+    if let Some(why) = in_use::mark(&old, spec.format()).map_err(failed)? {
+        return Err(SinkError::InUse {
+            path: path.to_owned(),
+            why: why.into(),
+        });
+    }
+    if let Err(error) = rustix::fs::ioctl_ficlone(&new.file, &old) {
+        tracing::debug!(path = %path.display(), %error, "the file system does not clone this file");
+        return Ok(None);
+    }
+    new.replaces = Some(old);
+    Ok(Some(new))
+}
+
+/// Whether the file at a path would probably be cloned: what only a try shows is left out.
+pub fn would_be(path: &Path) -> bool {
+    /// XFS and btrfs.
+    const CLONES: [u32; 2] = [0x5846_5342, 0x9123_683e];
+    let is_known = rustix::fs::statfs(path).is_ok_and(|found| CLONES.contains(&(found.f_type as u32)));
+    is_known && can_be_replaced(path) && has_room(path, 0)
+}
+
+/// Whether another file can take the name of this one, and is the same for everybody: it has no other names, and nothing is mounted there.
+fn can_be_replaced(path: &Path) -> bool {
+    let has_one_name = std::fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.nlink() == 1);
+    let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS);
+    has_one_name && found.is_ok_and(|found| !found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+/// Whether a file system has room for what is written to clones there, besides what stays free.
+pub fn has_room(path: &Path, room: u64) -> bool {
+    rustix::fs::statvfs(path).is_ok_and(|found| {
+        let kept = found.f_blocks / KEPT_FREE;
+        let free = found.f_bavail.saturating_sub(kept).saturating_mul(found.f_frsize);
+        free >= room
+    })
+}

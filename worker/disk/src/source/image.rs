@@ -1,0 +1,286 @@
+//! Reads images of other formats than raw, through our own `qemu-nbd`.
+//!
+//! A header is foreign text, and `backing file: /etc/shadow` must not end up in a backup. So before QEMU opens
+//! anything, this module opens and remembers every file of the image, looks for writers, and checks all references.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use bytes::BytesMut;
+use rustix::fs::{FileType, Mode, OFlags};
+
+use super::cached::is_cached;
+use super::header::{self, Backing, HeaderError};
+use super::raw::check_size;
+use super::steady::{Watched, all_steady};
+use super::{DiskFormat, DiskSource, Extent, SourceDescription, SourceError, SourceSpec, Steadiness, check_range};
+use crate::blocking::blocking;
+use crate::nbd::NbdError;
+use crate::qemu::{Access, Node, QemuExport};
+
+/// Images below one another.
+pub(super) const CHAIN_MAX: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct ImageSource {
+    export: QemuExport,
+    files: std::sync::Arc<Vec<Watched>>,
+    size: u64,
+    description: SourceDescription,
+}
+
+/// An image as it will be opened, and all its files.
+#[derive(Debug)]
+pub struct Chain {
+    pub node: Node,
+    pub files: Vec<Watched>,
+}
+
+impl Chain {
+    /// Whether each image of it is one file.
+    pub(crate) fn is_one_file_each(&self) -> bool {
+        let images = std::iter::successors(Some(&self.node), |node| node.backing.as_deref());
+        images.count() == self.files.len()
+    }
+}
+
+impl ImageSource {
+    pub(super) async fn open(spec: &SourceSpec) -> Result<Self, SourceError> {
+        let asked = spec.clone();
+        let (chain, access) = blocking(move || {
+            let chain = examine(&asked.path, asked.format(), asked.allow_live, asked.allow_backing)?;
+            let access = if reads_past_cache(&chain.files) {
+                Access::ReadDirect
+            } else {
+                Access::Read
+            };
+            Ok::<_, SourceError>((chain, access))
+        })
+        .await?;
+        let failed = |source| SourceError::Qemu {
+            path: spec.path.clone(),
+            source,
+        };
+        let export = QemuExport::open(&chain.node, access).await.map_err(failed)?;
+        let size = export.client.size();
+        check_size(&spec.path, size)?;
+        let description = SourceDescription::of(spec, chain.node.is_device, None);
+        Ok(Self {
+            export,
+            files: std::sync::Arc::new(chain.files),
+            size,
+            description,
+        })
+    }
+
+    async fn failed(&self, error: NbdError) -> SourceError {
+        SourceError::Qemu {
+            path: self.description.path.clone(),
+            source: self.export.explain(error).await,
+        }
+    }
+}
+
+#[async_trait]
+impl DiskSource for ImageSource {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn description(&self) -> &SourceDescription {
+        &self.description
+    }
+
+    async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
+        match self.export.client.allocated(within).await {
+            Ok(set) => Ok(set),
+            Err(error) => Err(self.failed(error).await),
+        }
+    }
+
+    async fn read(&self, offset: u64, buffer: BytesMut) -> Result<BytesMut, SourceError> {
+        check_range(offset, buffer.len() as u64, self.size)?;
+        match self.export.client.read(offset, buffer).await {
+            Ok(buffer) => Ok(buffer),
+            Err(error) => Err(self.failed(error).await),
+        }
+    }
+
+    async fn finish(&self) -> Result<Steadiness, SourceError> {
+        let files = std::sync::Arc::clone(&self.files);
+        blocking(move || all_steady(files.iter())).await
+    }
+}
+
+/// Opens all files of an image and checks what they refer to.
+pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing: bool) -> Result<Chain, SourceError> {
+    let (top, rules) = Rules::of(path, allow_backing)?;
+
+    let mut files: Vec<Watched> = Vec::new();
+    let mut seen = HashSet::new();
+    let mut layers: Vec<Node> = Vec::new();
+    let mut next = Some((top, format, String::new()));
+    while let Some((path, format, named)) = next.take() {
+        let refused = |why| SourceError::Reference {
+            path: path.clone(),
+            refers_to: named.clone(),
+            why,
+            permissible: false,
+        };
+        if layers.len() == CHAIN_MAX {
+            return Err(refused("there are too many images below one another"));
+        }
+        let file = Watched::open(&path, allow_live)?;
+        if !seen.insert(file.identity()) {
+            return Err(refused("the images refer to each other in a circle"));
+        }
+        let failed = |error| named_error(&path, format, error);
+        let facts = header::examine(&file.file, file.size, format).map_err(failed)?;
+        header::check_whole(&file.file, file.size, format).map_err(failed)?;
+        if facts.backing.is_none() && !header::has_filled(&file.file, file.size, &facts).map_err(failed)? {
+            return Err(SourceError::Unsupported {
+                path,
+                why: "its machine ended before all data were moved into it from a recovery point",
+                remedy: Some("leave the machine off for a minute, so that the worker can put its disks in order"),
+            });
+        }
+        let is_device = file.kind == FileType::BlockDevice;
+        files.push(file);
+        for part in &facts.parts {
+            let named = rules.resolve(&path, &part.name)?;
+            let file = Watched::open(&named, allow_live)?;
+            header::check_extent(&file.file, file.size, part).map_err(|error| named_error(&named, format, error))?;
+            files.push(file);
+        }
+        if let Some(backing) = facts.backing {
+            let format = backing_format(&path, &backing)?;
+            next = Some((rules.resolve(&path, &backing.name)?, format, backing.name));
+        }
+        layers.push(Node {
+            path,
+            format,
+            is_device,
+            vhd: facts.vhd,
+            backing: None,
+        });
+    }
+
+    let node = layers.into_iter().rev().fold(None, |below: Option<Node>, layer| {
+        Some(Node {
+            backing: below.map(Box::new),
+            ..layer
+        })
+    });
+    Ok(Chain {
+        node: node.expect("the image itself is a layer"),
+        files,
+    })
+}
+
+/// What is wrong with the header of the image at `path`.
+pub(super) fn named_error(path: &Path, format: DiskFormat, error: HeaderError) -> SourceError {
+    match error {
+        HeaderError::Malformed(why) => SourceError::Malformed {
+            path: path.to_owned(),
+            format: format.name(),
+            why: why.to_owned(),
+        },
+        HeaderError::Unsupported(why) => SourceError::Unsupported {
+            path: path.to_owned(),
+            why,
+            remedy: None,
+        },
+        HeaderError::Mendable { why, remedy } => SourceError::Unsupported {
+            path: path.to_owned(),
+            why,
+            remedy: Some(remedy),
+        },
+        HeaderError::Cut(missing) => SourceError::Cut {
+            path: path.to_owned(),
+            missing,
+        },
+        HeaderError::Io(error) => SourceError::from_io("read", path, error),
+    }
+}
+
+fn backing_format(path: &Path, backing: &Backing) -> Result<DiskFormat, SourceError> {
+    let refused = |why| SourceError::Reference {
+        path: path.to_owned(),
+        refers_to: backing.name.clone(),
+        why,
+        permissible: false,
+    };
+    match backing.format.as_deref() {
+        // As for the image itself, the name decides. Looking inside would mean to believe a guest.
+        None => DiskFormat::named_by(Path::new(&backing.name)).ok_or_else(|| SourceError::UndeclaredBase {
+            path: path.to_owned(),
+            base: backing.name.clone(),
+        }),
+        Some(name) => DiskFormat::ALL
+            .into_iter()
+            .find(|format| format.qemu_name() == name)
+            .ok_or_else(|| refused("Tresor cannot read its format")),
+    }
+}
+
+/// Which files an image may refer to.
+pub(super) struct Rules {
+    /// Canonical folder of the image itself.
+    folder: PathBuf,
+    allow_backing: bool,
+}
+
+impl Rules {
+    /// Those for the image at `path`, which is given back as an absolute one.
+    pub(super) fn of(path: &Path, allow_backing: bool) -> Result<(PathBuf, Self), SourceError> {
+        let failed = |source| SourceError::from_io("open", path, source);
+        let top = std::path::absolute(path).map_err(failed)?;
+        let folder = top.parent().unwrap_or(Path::new("/")).canonicalize().map_err(failed)?;
+        Ok((top, Self { folder, allow_backing }))
+    }
+
+    /// The file that `name` means in the image at `path`, as QEMU sees it.
+    pub(super) fn resolve(&self, path: &Path, name: &str) -> Result<PathBuf, SourceError> {
+        let refused = |why, permissible| SourceError::Reference {
+            path: path.to_owned(),
+            refers_to: name.to_owned(),
+            why,
+            permissible,
+        };
+        // QEMU takes everything before a colon for a protocol, unless a slash comes first.
+        if name
+            .find(':')
+            .is_some_and(|colon| name.find('/').is_none_or(|slash| colon < slash))
+        {
+            let why = match is_served(name) {
+                true => "its data are moved from a recovery point while its machine runs",
+                false => "Tresor only follows references to files",
+            };
+            return Err(refused(why, false));
+        }
+        let file = path.parent().unwrap_or(Path::new("/")).join(name);
+        let real = file
+            .canonicalize()
+            .map_err(|source| SourceError::from_io("open", &file, source))?;
+        if !self.allow_backing && !real.starts_with(&self.folder) {
+            return Err(refused("it is outside the image's folder", true));
+        }
+        Ok(file)
+    }
+}
+
+/// Whether to read past the page cache. If an image is mostly cached, reading the cache is quicker and changes little.
+/// Any other image would push the guests' data out of the cache.
+fn reads_past_cache(files: &[Watched]) -> bool {
+    let direct = files.iter().all(|file| {
+        let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        rustix::fs::open(&file.path, flags, Mode::empty()).is_ok()
+    });
+    direct && !files.iter().all(is_cached)
+}
+
+/// Whether an image stands on a served point, by what it says of what is below it.
+pub(crate) fn is_served(below: &str) -> bool {
+    below.starts_with("json:") && below.contains("/.tresor-")
+}

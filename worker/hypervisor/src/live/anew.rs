@@ -1,0 +1,316 @@
+//! A machine that is made of a point: what the point has of it besides its disks, and how libvirt learns of it.
+//!
+//! ◆ libvirt hears of the machine last, when its disks are durable. So a machine that libvirt lists is whole.
+
+use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::VaultReader;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::durable;
+use tresor_vocabulary::ids::MachineId;
+
+use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
+use super::definition::{Wishes, as_it_ran, renew};
+use super::domain::{Domain, DomainError};
+use super::hypervisor::{Hypervisor, HypervisorError, State};
+use super::now::Moving;
+use super::xml::Element;
+use super::{LiveError, MachineConfig};
+use crate::backup::attachments;
+use crate::blocking::blocking;
+use crate::error::WorkerError;
+use crate::port::machine::MachineTarget;
+use crate::sink::SinkError;
+
+/// A machine whose disks can be written.
+pub struct Anew {
+    config: MachineConfig,
+    target: MachineTarget,
+    machine: MachineId,
+    /// Its definition in the point.
+    before: Element,
+    folder: PathBuf,
+    /// What is written besides the disks.
+    files: Vec<(PathBuf, Vec<u8>)>,
+    variables: Option<PathBuf>,
+    firmware: Option<PathBuf>,
+    tpm_file: Option<PathBuf>,
+    /// It may take the place of the old machine.
+    replaces: bool,
+    /// What a person has to know about it.
+    notes: Vec<String>,
+}
+
+/// Reads the machine's definition from a point, with the disks that the machine ran with. Also answers how its two definitions differ.
+async fn definition(reader: &VaultReader, point: &Manifest) -> Result<(Element, Domain, Vec<String>), WorkerError> {
+    let mut found = Vec::new();
+    for name in [DEFINITION, RUNNING] {
+        if let Some(file) = attachments::read(reader, point, name).await? {
+            let parsed = Element::parse(&String::from_utf8_lossy(&file));
+            found.push(parsed.map_err(|error| LiveError::from(DomainError::from(error)))?);
+        }
+    }
+    let (Some(stored), Some(running)) = (found.first(), found.last()) else {
+        return Err(LiveError::NoDefinition(point.point).into());
+    };
+    let (before, notes) = as_it_ran(stored, running).map_err(LiveError::from)?;
+    let domain = Domain::of(&before).map_err(LiveError::from)?;
+    Ok((before, domain, notes))
+}
+
+/// The UUID of the new machine: `fresh`, if it does not keep that of the point.
+fn identity(domain: &Domain, target: &MachineTarget, fresh: MachineId) -> MachineId {
+    match target.same_identity {
+        true => domain.machine,
+        false => fresh,
+    }
+}
+
+/// Looks whether this host can have the machine of a point, and changes nothing. Answers the warnings that its definition will get.
+///
+/// # Errors
+/// What is in the way.
+pub async fn look(
+    config: &MachineConfig,
+    reader: &VaultReader,
+    point: &Manifest,
+    target: &MachineTarget,
+    replaces: bool,
+) -> Result<Vec<String>, WorkerError> {
+    let (before, domain, mut notes) = definition(reader, point).await?;
+    let machine = identity(&domain, target, MachineId::random());
+    if check_room(config, machine, &target.name, replaces).await? {
+        notes.push(format!(
+            "machine {} gets the definition that the point has",
+            target.name
+        ));
+    }
+    // No warning depends on where the files go.
+    let place = |name: &str| {
+        point
+            .attachments
+            .iter()
+            .any(|file| file.name == name)
+            .then_some(Path::new(""))
+    };
+    let wishes = Wishes {
+        name: &target.name,
+        machine,
+        same_identity: target.same_identity,
+        networks: &target.networks,
+        disks: point
+            .disks
+            .iter()
+            .map(|disk| (disk.name.clone(), (PathBuf::new(), "qcow2")))
+            .collect(),
+        variables: place(VARIABLES),
+        firmware: place(FIRMWARE),
+        tpm_file: place(TPM_FILE),
+        exists: |path| Path::new(path).exists(),
+    };
+    notes.extend(renew(&before, &wishes).1);
+    Ok(notes)
+}
+
+impl Anew {
+    /// Reads what the point has of the machine, and looks whether this host can have it. So what is in the way shows before the disks are written. `fresh` is its UUID, if
+    /// it does not keep that of the point.
+    pub async fn new(
+        config: MachineConfig,
+        reader: &VaultReader,
+        point: &Manifest,
+        (target, fresh): (&MachineTarget, MachineId),
+        folder: &Path,
+        replaces: bool,
+    ) -> Result<Self, WorkerError> {
+        let (before, domain, mut notes) = definition(reader, point).await?;
+        let machine = identity(&domain, target, fresh);
+        if check_room(&config, machine, &target.name, replaces).await? {
+            notes.extend(
+                old_state(config.hypervisor.as_ref(), machine)
+                    .await
+                    .map_err(LiveError::from)?,
+            );
+        }
+
+        let mut files = Vec::new();
+        let mut beside_disks = [None, None, None];
+        for (name, path) in [VARIABLES, FIRMWARE, TPM_FILE].into_iter().zip(&mut beside_disks) {
+            if let Some(file) = attachments::read(reader, point, name).await? {
+                files.push((path.insert(folder.join(name)).clone(), file));
+            }
+        }
+        let [variables, firmware, tpm_file] = beside_disks;
+        let tpm = config.host.tpm(machine);
+        for (version, name) in TPMS {
+            if let Some(state) = attachments::read(reader, point, version).await? {
+                files.push((tpm.join(version).join(name), state));
+            }
+        }
+        let has_state = files.iter().any(|(path, _)| path.starts_with(&tpm));
+        if has_state {
+            for folder in tpm.ancestors().take(2).collect::<Vec<_>>().into_iter().rev() {
+                make_folder(folder).map_err(LiveError::from)?;
+            }
+        } else if domain.tpm.is_some() && tpm_file.is_none() {
+            let state = if tpm.exists() {
+                "keeps the state that this host has"
+            } else {
+                "begins empty"
+            };
+            notes.push(format!(
+                "the machine's TPM {state}, because the point does not have its state"
+            ));
+        }
+        let definition = folder.join(DEFINITION);
+        let mut made = files
+            .iter()
+            .map(|(path, _)| path.as_path())
+            .chain([definition.as_path()]);
+        let taken = made.find(|path| !replaces && path.exists()).map(Path::to_owned);
+        drop(made);
+        if let Some(path) = taken {
+            return Err(LiveError::from(SinkError::Exists(path)).into());
+        }
+        make_folder(folder).map_err(LiveError::from)?;
+        Ok(Self {
+            config,
+            target: target.clone(),
+            machine,
+            before,
+            folder: folder.to_owned(),
+            files,
+            variables,
+            firmware,
+            tpm_file,
+            replaces,
+            notes,
+        })
+    }
+
+    /// Its UUID.
+    pub fn machine(&self) -> MachineId {
+        self.machine
+    }
+
+    /// Defines the machine with its restored disks, by their targets, and starts it if that is wanted. Answers what a person has to know about it. `now`: its disks still
+    /// stand on the point.
+    pub async fn define(
+        mut self,
+        disks: BTreeMap<String, (PathBuf, &'static str)>,
+        now: Option<&Moving>,
+    ) -> Result<Vec<String>, LiveError> {
+        // ◆ Somebody may have started or saved the old machine while its disks were written.
+        check_room(&self.config, self.machine, &self.target.name, self.replaces).await?;
+        let (mut definition, notes) = renew(
+            &self.before,
+            &Wishes {
+                name: &self.target.name,
+                machine: self.machine,
+                same_identity: self.target.same_identity,
+                networks: &self.target.networks,
+                disks,
+                variables: self.variables.as_deref(),
+                firmware: self.firmware.as_deref(),
+                tpm_file: self.tpm_file.as_deref(),
+                exists: |path| Path::new(path).exists(),
+            },
+        );
+        if let Some(now) = now {
+            now.stand(&mut definition);
+        }
+        self.notes.extend(notes);
+        // Now, because they may explain why libvirt refuses the machine.
+        self.notes.iter().for_each(|note| tracing::warn!("{note}"));
+        let file = self.folder.join(DEFINITION);
+        self.files.push((file.clone(), definition.to_string().into_bytes()));
+        let files = self.files;
+        blocking(move || write(&files)).await?;
+
+        let hypervisor = self.config.hypervisor.as_ref();
+        let defined = hypervisor.define(&definition).await;
+        defined.map_err(|error| LiveError::Undefined {
+            file,
+            why: chain(&error),
+        })?;
+        if self.target.start {
+            let started = hypervisor.start(self.machine).await;
+            started.map_err(|error| LiveError::NotStarted {
+                name: self.target.name.clone(),
+                why: chain(&error),
+            })?;
+        }
+        Ok(self.notes)
+    }
+}
+
+/// Refuses a name or a UUID that another machine of this host has. The old machine itself may be replaced while it is off and has no saved memory. Answers
+/// whether it is there.
+async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, replaces: bool) -> Result<bool, LiveError> {
+    let hypervisor = config.hypervisor.as_ref();
+    let mut is_there = false;
+    for other in hypervisor.machines().await? {
+        let known = match hypervisor.domain(other).await {
+            Ok(definition) => Domain::of(&definition)?,
+            Err(HypervisorError::Gone { .. }) => continue,
+            Err(error) => return Err(error.into()),
+        };
+        if known.name != name && other != machine {
+            continue;
+        }
+        let is_itself = known.name == name && other == machine;
+        if !(is_itself && replaces && hypervisor.state(other).await? == State::Off) {
+            return Err(LiveError::Taken(known.name));
+        }
+        // ◆ It would resume on the restored disks, or on its old ones until its next power cycle.
+        if hypervisor.saved().await?.contains(&machine) {
+            return Err(LiveError::Saved(known.name));
+        }
+        is_there = true;
+    }
+    Ok(is_there)
+}
+
+/// Warnings about what libvirt keeps of a machine that gets another definition.
+async fn old_state(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Vec<String>, HypervisorError> {
+    let mut checkpoints = hypervisor.checkpoints(machine).await?;
+    checkpoints.retain(|name| super::name::parse_bitmap(name).is_none());
+    let kept = [
+        ("snapshot", hypervisor.snapshots(machine).await?),
+        ("checkpoint", checkpoints),
+    ];
+    let warning = |(kind, names): (&str, Vec<String>)| {
+        format!(
+            "libvirt still lists {kind}s of the old machine ({}); `virsh {kind}-delete --metadata` removes those that do not fit the restored disks",
+            names.join(", ")
+        )
+    };
+    Ok(kept
+        .into_iter()
+        .filter(|(_, names)| !names.is_empty())
+        .map(warning)
+        .collect())
+}
+
+/// Makes a folder that QEMU and its helpers can pass, because they run as other users.
+pub fn make_folder(path: &Path) -> Result<(), SinkError> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    let made = std::fs::create_dir(path)
+        .and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(0o711)))
+        .and_then(|()| durable::sync_folder_of(path));
+    made.map_err(|source| SinkError::from_io("make folder", path, source))
+}
+
+fn write(files: &[(PathBuf, Vec<u8>)]) -> Result<(), SinkError> {
+    for (path, file) in files {
+        let written = durable::make_folder(durable::folder_of(path)).and_then(|()| durable::replace(path, file));
+        written.map_err(|source| SinkError::from_io("write", path, source))?;
+    }
+    Ok(())
+}

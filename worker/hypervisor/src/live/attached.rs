@@ -1,0 +1,118 @@
+//! The files that a point keeps of a machine beside its disks.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use tresor_vocabulary::causes::chain;
+
+use super::MachineConfig;
+use super::domain::{Domain, TpmState};
+use super::plan::LeftOut;
+use super::xml::Element;
+use crate::blocking::blocking;
+
+/// The machine's definition, to make it anew.
+pub const DEFINITION: &str = "domain.xml";
+/// Its definition as it ran, which names all images of a disk.
+pub const RUNNING: &str = "running.xml";
+/// The variables of its firmware.
+pub(crate) const VARIABLES: &str = "nvram";
+/// The image of a firmware that keeps its variables in itself.
+pub(crate) const FIRMWARE: &str = "firmware";
+/// The state of its emulated TPM, by the version: the file's name in libvirt's folder for that version.
+pub(crate) const TPMS: [(&str, &str); 2] = [("tpm2", "tpm2-00.permall"), ("tpm1.2", "tpm-00.permall")];
+/// The state of an emulated TPM that keeps it in one file.
+pub(crate) const TPM_FILE: &str = "tpm.state";
+/// What is known of an older record of changes, in points of machines that were off.
+pub const PAST: &str = "changes.txt";
+/// What the image files looked like, in points of machines that were off.
+pub const STAMPS: &str = "images.txt";
+/// Disks that are not in the point, a line each, with the reason.
+const LEFT_OUT: &str = "left-out.txt";
+/// Largest file that is kept.
+const FILE_MAX: u64 = 64 << 20;
+
+/// The files of a new point.
+#[derive(Debug, Default)]
+pub struct Attached {
+    pub files: Vec<(String, Bytes)>,
+    /// What the point lacks, a sentence each. It is a point all the same.
+    pub lacks: Vec<String>,
+}
+
+impl Attached {
+    /// Reads them. `running` is the definition that `domain` was read from.
+    pub(super) async fn read(
+        config: &MachineConfig,
+        domain: &Domain,
+        running: &Element,
+        left_out: &[(String, LeftOut)],
+    ) -> Self {
+        let mut all = Self::default();
+        all.add(RUNNING, running.to_string());
+        match config.hypervisor.definition(domain.machine).await {
+            Ok(definition) => all.add(DEFINITION, definition.to_string()),
+            Err(error) => all.lack("the machine's stored definition", &chain(&error)),
+        }
+        if let Some(path) = domain.variables.clone() {
+            all.add_first("the variables of the machine's firmware", vec![(VARIABLES, path)])
+                .await;
+        }
+        if let Some(path) = domain.firmware.clone() {
+            all.add_first("the machine's firmware", vec![(FIRMWARE, path)]).await;
+        }
+        let usual = config.host.tpm(domain.machine);
+        let tpm = domain.tpm.as_ref().map(|state| match state {
+            TpmState::Usual => TPMS
+                .map(|(version, file)| (version, usual.join(version).join(file)))
+                .into(),
+            TpmState::Folder(folder) => TPMS.map(|(version, file)| (version, folder.join(file))).into(),
+            TpmState::File(file) => vec![(TPM_FILE, file.clone())],
+        });
+        if let Some(places) = tpm {
+            all.add_first("the state of the machine's TPM", places).await;
+        }
+        for file in &domain.persistent_memory {
+            all.lack(&format!("the persistent memory in {file}"), "it is no disk");
+        }
+        if !left_out.is_empty() {
+            let lines = left_out.iter().map(|(target, why)| format!("{target}: {why}\n"));
+            all.add(LEFT_OUT, lines.collect::<String>());
+        }
+        all
+    }
+
+    pub(super) fn add(&mut self, name: &str, file: impl Into<Bytes>) {
+        self.files.push((name.to_owned(), file.into()));
+    }
+
+    /// Adds the first of these files that exists, under the name beside it.
+    async fn add_first(&mut self, what: &str, places: Vec<(&'static str, PathBuf)>) {
+        let mut why = None;
+        for (name, path) in places {
+            let shown = path.display().to_string();
+            match blocking(move || read_small(&path)).await {
+                Ok(file) => return self.add(name, file),
+                Err(error) => why = why.or(Some(format!("{shown}: {error}"))),
+            }
+        }
+        self.lack(what, &why.unwrap_or_default());
+    }
+
+    fn lack(&mut self, what: &str, why: &str) {
+        let lack = format!("the point does not have {what}: {why}");
+        tracing::warn!("{lack}");
+        self.lacks.push(lack);
+    }
+}
+
+/// Reads a file or a device.
+fn read_small(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = Vec::new();
+    match File::open(path)?.take(FILE_MAX + 1).read_to_end(&mut file)? as u64 {
+        ..=FILE_MAX => Ok(file),
+        _ => Err(io::ErrorKind::FileTooLarge.into()),
+    }
+}

@@ -1,0 +1,200 @@
+//! Tells coordinators which machines the hypervisor has: so jobs find them wherever they run, and rules protect new ones. On the way it ends backup jobs that
+//! nobody looks after.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::MachineId;
+
+use super::domain::Domain;
+use super::hypervisor::{Hypervisor, HypervisorError, State};
+use super::plan::left_out;
+use super::traces::{self, Cleanup, Which};
+use super::xml::Element;
+use super::{Bitmaps, bitmaps, janitor, name};
+use crate::port::machine::SeenMachine;
+use crate::port::{CallError, Coordinator, Life};
+
+/// How often machines are looked at.
+const EVERY: Duration = Duration::from_secs(30);
+/// On a host with many machines, the pause is so many times as long as the look.
+const REST: u32 = 20;
+
+/// The bitmaps in the images of a running machine, with the number of its run. Without a taint, only the next run can have others.
+type InImages = Option<(Option<u32>, Vec<String>)>;
+
+/// Reports for one life, until it is not the worker's last any more.
+pub async fn report(
+    (hypervisor, bitmaps): (Arc<dyn Hypervisor>, Bitmaps),
+    coordinator: Arc<dyn Coordinator>,
+    life: Life,
+    count: impl Fn(Vec<&'static str>),
+) {
+    let hypervisor = hypervisor.as_ref();
+    let (mut known, mut in_images) = (BTreeMap::new(), BTreeMap::new());
+    loop {
+        let begun = Instant::now();
+        match look(hypervisor, bitmaps, &mut known, &mut in_images).await {
+            Ok(()) => {
+                count(known.values().map(|seen| word(&seen.state)).collect());
+                let machines: Vec<SeenMachine> = known.values().cloned().collect();
+                match coordinator.report_machines(life, &machines).await {
+                    Ok(useless) => {
+                        for (machine, item) in useless {
+                            in_images.remove(&machine);
+                            if known.get(&machine).is_some_and(|seen| seen.state != State::Off) {
+                                traces::tidy(hypervisor, bitmaps, machine, Which::OfItem(item, None)).await;
+                            } else {
+                                // The service may not write to images. Their bitmaps go when the machine runs again.
+                                let _ = Cleanup::default().checkpoints(hypervisor, machine).await;
+                            }
+                        }
+                    }
+                    // The agent's own calls hear the same, and begin another life.
+                    Err(CallError::Refused { kind: Kind::Fenced, .. }) => return,
+                    Err(error) => tracing::debug!(%error, "could not report the machines of this host"),
+                }
+            }
+            // On most hosts there is no libvirt.
+            Err(error) => tracing::debug!(error = chain(&error), "this host shows no machines"),
+        }
+        tokio::time::sleep(EVERY.max(begun.elapsed() * REST)).await;
+    }
+}
+
+fn word(state: &State) -> &'static str {
+    match state {
+        State::Off => "off",
+        State::Paused(_) => "paused",
+        State::Running | State::Other(_) => "running",
+    }
+}
+
+/// Looks at all machines. One that does not answer is as it was: it is not gone.
+async fn look(
+    hypervisor: &dyn Hypervisor,
+    bitmaps: Bitmaps,
+    known: &mut BTreeMap<MachineId, SeenMachine>,
+    in_images: &mut BTreeMap<MachineId, InImages>,
+) -> Result<(), HypervisorError> {
+    let machines = hypervisor.machines().await?;
+    known.retain(|machine, _| machines.contains(machine));
+    in_images.retain(|machine, _| machines.contains(machine));
+    for machine in machines {
+        match see(hypervisor, bitmaps, machine, in_images.entry(machine).or_default()).await {
+            Ok(seen) => {
+                if seen.state != State::Off {
+                    janitor::sweep(hypervisor, machine).await;
+                }
+                known.insert(machine, seen);
+            }
+            Err(HypervisorError::Gone { .. }) => {
+                known.remove(&machine);
+            }
+            Err(error) => tracing::debug!(%machine, error = chain(&error), "could not look at a machine"),
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn see(
+    hypervisor: &dyn Hypervisor,
+    bitmaps: Bitmaps,
+    machine: MachineId,
+    in_images: &mut InImages,
+) -> Result<SeenMachine, HypervisorError> {
+    let definition = hypervisor.domain(machine).await?;
+    let domain = Domain::of(&definition).map_err(|source| HypervisorError::Unreadable {
+        doing: "read the machine's definition",
+        source,
+    })?;
+    let state = hypervisor.state(machine).await?;
+    // A missing size or bitmap must not hide the machine from rules.
+    let sizes = hypervisor.sizes(machine).await.unwrap_or_default();
+    let disks = || domain.disks.iter().filter(|disk| left_out(disk).is_none());
+    let mut marks = hypervisor.checkpoints(machine).await.unwrap_or_default();
+    if state == State::Off {
+        *in_images = None;
+    } else if bitmaps != Bitmaps::Off && hypervisor.is_tainted(machine).await.unwrap_or(false) {
+        let nodes = bitmaps::nodes(hypervisor, machine).await.unwrap_or_default();
+        marks.extend(nodes.bitmaps().map(|(_, name, _)| name.to_owned()));
+    } else {
+        // Asking QEMU would taint machines that nobody backs up.
+        if in_images.as_ref().is_none_or(|(run, _)| *run != domain.number) {
+            *in_images = Some((domain.number, traces::in_images(&domain).await));
+        }
+        marks.extend(in_images.iter().flat_map(|(_, names)| names.clone()));
+    }
+    let marks = marks.iter().filter_map(|name| name::parse_bitmap(name));
+    Ok(SeenMachine {
+        machine,
+        state,
+        bytes: disks().filter_map(|disk| sizes.get(&disk.target)).sum(),
+        disks: u32::try_from(disks().count()).unwrap_or(u32::MAX),
+        metadata: metadata(&definition),
+        marked_by: marks.map(|(item, _)| item).collect(),
+        name: domain.name,
+    })
+}
+
+/// What a definition says about a machine, for rules: its title, and all texts and attributes of its metadata. Names have the path to them, without prefixes: what
+/// `<nova:owner><nova:project uuid="7">web</nova:project></nova:owner>` says is `owner/project` and `owner/project/uuid`. Of several with one name the first counts.
+fn metadata(definition: &Element) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    let titles = definition.children("title").map(|title| (String::from("title"), title));
+    let parts = definition.children("metadata").flat_map(Element::elements);
+    let parts = parts.map(|part| (local(&part.name).to_owned(), part));
+    let mut left: Vec<(String, &Element)> = titles.chain(parts).collect();
+    left.reverse();
+    while let Some((path, element)) = left.pop() {
+        let attributes = element.attributes.iter().filter(|(name, _)| !name.starts_with("xmlns"));
+        let attributes = attributes.map(|(name, value)| (format!("{path}/{}", local(name)), value.clone()));
+        let text = Some(element.text()).filter(|text| !text.is_empty());
+        for (name, value) in text.map(|text| (path.clone(), text)).into_iter().chain(attributes) {
+            found.entry(name).or_insert(value);
+        }
+        let below = element
+            .elements()
+            .map(|below| (format!("{path}/{}", local(&below.name)), below));
+        let from = left.len();
+        left.extend(below);
+        left[from..].reverse();
+    }
+    found
+}
+
+/// A name without its prefix.
+fn local(name: &str) -> &str {
+    name.split_once(':').map_or(name, |(_, name)| name)
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_can_ask_for_everything_that_the_metadata_says() {
+        let definition = Element::parse(
+            "<domain><name>a</name><title>Web</title><metadata>
+               <nova:instance xmlns:nova='http://openstack.org/xmlns/libvirt/nova/1.1'>
+                 <nova:flavor name='small'/><nova:owner><nova:project uuid='7'>shop</nova:project></nova:owner>
+               </nova:instance>
+               <t:tag xmlns:t='urn:t'>first</t:tag><t:tag xmlns:t='urn:t'>second</t:tag>
+             </metadata></domain>",
+        );
+        let found = metadata(&definition.unwrap());
+        let known = [
+            ("instance/flavor/name", "small"),
+            ("instance/owner/project", "shop"),
+            ("instance/owner/project/uuid", "7"),
+            ("tag", "first"),
+            ("title", "Web"),
+        ];
+        let found: Vec<(&str, &str)> = found.iter().map(|(name, value)| (&**name, &**value)).collect();
+        assert_eq!(found, known);
+    }
+}

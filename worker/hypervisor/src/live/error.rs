@@ -1,0 +1,258 @@
+//! Why a running machine could not be backed up.
+
+use std::io;
+use std::path::PathBuf;
+
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::PointId;
+
+use super::domain::DomainError;
+use super::hypervisor::HypervisorError;
+use super::room::{End, TooLittleRoom};
+use crate::error::WorkerError;
+use crate::job_error::JobError;
+use crate::sink::SinkError;
+use crate::source::SourceError;
+
+/// Why a running machine could not be backed up.
+#[derive(Debug, thiserror::Error)]
+pub enum LiveError {
+    /// The worker is told to see no machines.
+    #[error("this worker does not use libvirt")]
+    Off,
+    /// It did not do what was asked.
+    #[error(transparent)]
+    Hypervisor(#[from] HypervisorError),
+    /// What it says of the machine makes no sense.
+    #[error(transparent)]
+    Domain(#[from] DomainError),
+    /// libvirt or QEMU is too old.
+    #[error("libvirt on this host cannot back up machines while they run")]
+    Unable,
+    /// Another job is in the way.
+    #[error("the machine is busy with {0}")]
+    Busy(String),
+    /// Too little room for scratch files.
+    #[error(transparent)]
+    Room(#[from] TooLittleRoom),
+    /// The folder for scratch files cannot be looked at.
+    #[error("could not look at {}, where scratch files go", folder.display())]
+    Scratch {
+        /// The folder.
+        folder: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// A socket there would have too long a path.
+    #[error("the path of {} is too long for a socket in it", .0.display())]
+    LongPath(PathBuf),
+    /// No guard takes the orders, or it is gone.
+    #[error("{0}")]
+    Guard(String),
+    /// The hook failed, and the item wants no backup without it.
+    #[error("the hook failed: {0}")]
+    Hook(String),
+    /// The job did not begin.
+    #[error("the backup did not begin: {0}")]
+    NotBegun(String),
+    /// QEMU may abort at the end of the backup.
+    #[error("disk {disk} has an I/O thread, and a backup of such a disk can crash QEMU {version}")]
+    IoThread {
+        /// Its target.
+        disk: String,
+        /// Of the QEMU that runs.
+        version: String,
+    },
+    /// A disk of the job cannot be read.
+    #[error("could not read disk {disk} of the machine")]
+    Export {
+        /// Its target.
+        disk: String,
+        /// What happened.
+        source: SourceError,
+    },
+    /// The job ended before everything was read.
+    #[error("the backup ended early: {0}")]
+    Ended(End),
+    /// Only QEMU can show a disk as the guest sees it.
+    #[error("disk {disk} can be read only while the machine runs: {why}")]
+    OnlyRunning {
+        /// Its target.
+        disk: String,
+        /// Why.
+        why: String,
+    },
+    /// What was read of a machine that was off is of no one moment.
+    #[error("the machine was started while its disks were read")]
+    Started,
+    /// There is nothing to back up.
+    #[error("machine {0} has no disk that can be backed up")]
+    NoDisks(String),
+    /// Its guest would never hear that QEMU dropped a write.
+    #[error("the guest would lose writes to disk {0} if the scratch space of the backup were full")]
+    Lossy(String),
+    /// The point is of disks alone.
+    #[error("point {0} does not have a machine's definition")]
+    NoDefinition(PointId),
+    /// Another machine is in the way of a new one.
+    #[error("this host already has machine {0}")]
+    Taken(String),
+    /// A machine would resume with memory that does not fit its restored disks.
+    #[error("machine {0} has saved memory, which would corrupt the restored disks at its next start")]
+    Saved(String),
+    /// A file of a new machine cannot be written.
+    #[error(transparent)]
+    File(#[from] SinkError),
+    /// libvirt does not take a new machine, whose disks are there.
+    #[error("the disks are restored, but libvirt did not define the machine: {why}")]
+    Undefined {
+        /// Its definition.
+        file: PathBuf,
+        /// What libvirt said.
+        why: String,
+    },
+    /// A machine that runs on a recovery point does not start.
+    #[error("machine {name} does not start: {why}")]
+    Unstarted {
+        /// Its name.
+        name: String,
+        /// What libvirt said.
+        why: String,
+    },
+    /// The same cannot have disks of another format.
+    #[error("a machine that starts at once has qcow2 disks")]
+    NotQcow2,
+    /// The same gets new disks, and something is where one of them would be.
+    #[error("{} exists already, and a machine that starts at once gets new disks", .0.display())]
+    HasDisks(PathBuf),
+    /// The same is paused, and does not go on.
+    #[error("machine {0} is paused because it cannot read or write a disk")]
+    Halted(String),
+    /// The same was removed without its disks.
+    #[error("machine {0} was removed, but its disks still need the recovery point")]
+    Removed(String),
+    /// The same was killed and started again, before its disks had all that QEMU had in memory.
+    #[error(
+        "machine {0} reads zeros where its disks should have data: it was killed before QEMU had written them, and started again at once"
+    )]
+    Torn(String),
+    /// All data of its disks were moved, but QEMU keeps some of that in memory.
+    #[error("QEMU does not write all that it has in memory of the disks of machine {0}")]
+    Unwritten(String),
+    /// A new machine does not start.
+    #[error("machine {name} is restored, but it did not start: {why}")]
+    NotStarted {
+        /// Its name.
+        name: String,
+        /// What libvirt said.
+        why: String,
+    },
+}
+
+impl From<LiveError> for WorkerError {
+    fn from(error: LiveError) -> Self {
+        Self::of_component(error.kind(), error)
+    }
+}
+
+crate::error::from_through!(JobError, WorkerError: LiveError);
+
+impl LiveError {
+    /// What helps.
+    pub fn kind(&self) -> Kind {
+        match self {
+            Self::Hypervisor(error) => error.kind(),
+            Self::Off
+            | Self::Unable
+            | Self::Domain(_)
+            | Self::LongPath(_)
+            | Self::OnlyRunning { .. }
+            | Self::IoThread { .. }
+            | Self::Saved(_)
+            | Self::NoDisks(_)
+            | Self::Lossy(_)
+            | Self::NoDefinition(_)
+            | Self::Taken(_)
+            | Self::NotQcow2
+            | Self::HasDisks(_)
+            // Another try would find the disks in its way.
+            | Self::Undefined { .. }
+            | Self::NotStarted { .. } => Kind::Invalid,
+            Self::File(error) => error.kind(),
+            Self::Room(_) => Kind::Full,
+            Self::Scratch { source, .. } => crate::source::io_kind(source),
+            // The machine was started a moment ago.
+            Self::Export {
+                source: SourceError::InUse { .. },
+                ..
+            } => Kind::Retry,
+            Self::Export { source, .. } => source.kind(),
+            Self::Busy(_)
+            | Self::Guard(_)
+            | Self::Hook(_)
+            | Self::NotBegun(_)
+            | Self::Ended(_)
+            | Self::Started
+            | Self::Unstarted { .. }
+            | Self::Halted(_)
+            | Self::Removed(_)
+            | Self::Torn(_)
+            | Self::Unwritten(_) => Kind::Retry,
+        }
+    }
+
+    /// What a person can do.
+    pub fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Undefined { file, .. } => {
+                return Some(format!("correct {0}, then run `virsh define {0}`", file.display()));
+            }
+            Self::Saved(name) => {
+                return Some(format!(
+                    "drop the memory with `virsh managedsave-remove {name}`, or start the machine and shut it down"
+                ));
+            }
+            Self::Off => Some("set `uri` in [machines] of this worker's configuration"),
+            Self::Hypervisor(error) => error.hint(),
+            Self::File(error) => error.hint(),
+            Self::NoDefinition(_) => Some("restore its disks without --machine"),
+            Self::Taken(_) => Some(
+                "choose another name without --same-identity; or replace that machine while it is off: its name, --same-identity and --overwrite",
+            ),
+            Self::Unstarted { .. } => Some(
+                "correct its definition with `virsh edit`; where AppArmor refuses the socket, docs/serve.md has the rule for it",
+            ),
+            Self::Halted(_) => Some(
+                "look whether its folder is full, and at the vault with `tresor vault verify`; then run `virsh resume`",
+            ),
+            Self::Removed(_) => {
+                Some("delete its disks, too, or define it again with the file `domain.xml` beside them")
+            }
+            Self::Torn(_) => Some(
+                "if its folder is full, make room there; else restore it again, and delete this one with its disks: it may have written where it missed data",
+            ),
+            Self::Unwritten(_) => Some("look whether its folder is full"),
+            Self::NotStarted { .. } => Some("correct its definition with `virsh edit`, then run `virsh start`"),
+            Self::Unable => Some("update libvirt and QEMU, or stop the machine during its backups"),
+            Self::Busy(_) => Some("`virsh domjobinfo` shows the job; the next try begins when it has ended"),
+            Self::Room(_) => Some("free space there, or set `scratch` in [machines] to another folder"),
+            Self::Scratch { .. } => Some("let the worker's user enter the folder"),
+            Self::Lossy(_) => Some("remove `error_policy='ignore'` from the machine's definition, and start it anew"),
+            Self::LongPath(_) => Some("choose a folder with a shorter path"),
+            Self::NotQcow2 => Some("leave --format out; `qemu-img convert` makes other disks of them later"),
+            Self::HasDisks(_) => Some("choose another name or folder, or delete the old machine with its disks"),
+            Self::OnlyRunning { .. } => Some("start the machine; `virsh start --paused` is enough"),
+            Self::IoThread { .. } => {
+                Some("run the machine with QEMU 10.0 or later, or without I/O threads; or back it up while it is off")
+            }
+            Self::Export {
+                source: SourceError::InUse { .. },
+                ..
+            } => None,
+            Self::Export { source, .. } => source.hint(),
+            Self::Ended(End::ScratchShort { .. }) => Some("give scratch files a larger file system of their own"),
+            _ => None,
+        };
+        hint.map(String::from)
+    }
+}

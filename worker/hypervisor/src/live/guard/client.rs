@@ -1,0 +1,138 @@
+//! The worker's end of a guard.
+
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::io::BufReader;
+use tokio::net::UnixStream;
+use tokio::net::unix::OwnedWriteHalf;
+use tokio::sync::mpsc;
+
+use super::rescue::Rescue;
+use super::steps::Told;
+use super::wire::{self, Ask, Orders};
+use crate::apart::Apart;
+use crate::live::MachineConfig;
+use crate::live::claim::{Held, How};
+
+/// How long a guard may take to answer its orders.
+const BEGIN_MAX: Duration = Duration::from_secs(20);
+
+/// What a guard told and nobody has heard yet: it tells a handful of things in all.
+const TOLD_MAX: usize = 16;
+
+/// Where guards come from.
+#[async_trait]
+pub trait Guards: fmt::Debug + Send + Sync + 'static {
+    /// A connection to a new one, which waits for its orders.
+    async fn start(&self) -> io::Result<UnixStream>;
+}
+
+#[async_trait]
+impl Guards for Apart {
+    async fn start(&self) -> io::Result<UnixStream> {
+        Self::start(self).await
+    }
+}
+
+/// A guard that looks after a machine. When this is dropped, it ends what it does, as if the worker were gone.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    writer: OwnedWriteHalf,
+    told: mpsc::Receiver<Told>,
+    rescue: Rescue,
+}
+
+impl Guard {
+    /// Gives a new guard its orders. Fails with the reason where it does not take them.
+    pub(crate) async fn begin(config: &MachineConfig, orders: &Orders) -> Result<Self, String> {
+        let begin = async {
+            let (reader, mut writer) = config.host.guards.start().await?.into_split();
+            let mut reader = BufReader::new(reader);
+            wire::write(&mut writer, orders).await?;
+            let answer = wire::read::<Result<(), String>>(&mut reader).await?;
+            Ok::<_, io::Error>((reader, writer, answer))
+        };
+        let begun = tokio::time::timeout(BEGIN_MAX, begin).await;
+        let begun = begun.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let (mut reader, writer, answer) = begun.map_err(|error| format!("could not start a guard: {error}"))?;
+        answer.unwrap_or_else(|| Err(String::from("the guard ended at once")))?;
+        let (send, told) = mpsc::channel(TOLD_MAX);
+        tokio::spawn(async move {
+            while let Ok(Some(told)) = wire::read::<Told>(&mut reader).await {
+                if send.send(told).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Ok(Self {
+            writer,
+            told,
+            rescue: Rescue::new(Arc::clone(&config.hypervisor), orders),
+        })
+    }
+
+    /// Asks for something. Where nobody hears it, nobody tells anything either.
+    pub(crate) async fn ask(&mut self, ask: Ask) {
+        self.rescue.asked(ask);
+        let _ = wire::write(&mut self.writer, &ask).await;
+    }
+
+    /// What the guard tells next; none: it is gone, and this process has done the rest of its work, as far as it could. Each thing becomes a line in the log of the
+    /// attempt. Nothing is lost when the future is dropped.
+    pub(crate) async fn told(&mut self) -> Option<Told> {
+        let told = self.told.recv().await;
+        match &told {
+            Some(told) => {
+                self.rescue.told(told);
+                log(told);
+            }
+            None => self.rescue.run().await,
+        }
+        told
+    }
+}
+
+pub fn log(told: &Told) {
+    match told {
+        Told::Held(Ok(())) => tracing::info!("the guest is held"),
+        Told::Held(Err(why)) => tracing::warn!(why, "could not hold the guest"),
+        Told::Hookless(why) => tracing::warn!(why, "the hook failed, and the item wants no backup without it"),
+        Told::Begun(Ok(())) => tracing::info!("the backup job has begun"),
+        Told::Begun(Err(why)) => tracing::warn!(why, "the backup job has not begun"),
+        Told::GoesOn => tracing::info!("the guest goes on"),
+        Told::Released(held) => log_release(held),
+        Told::HangUp(end) => tracing::warn!(why = %end, "the backup job has to end early"),
+        Told::Ended { why, resumed } => {
+            let why = why.as_ref().map(ToString::to_string);
+            match resumed {
+                None => tracing::info!(why, "the backup job has ended"),
+                Some(true) => tracing::warn!(why, "the backup job has ended, and the machine goes on after a pause"),
+                Some(false) => tracing::error!(
+                    why,
+                    "the machine is paused because of an I/O error, and does not go on; run `virsh resume`"
+                ),
+            }
+        }
+    }
+}
+
+fn log_release(held: &Held) {
+    if let Some(Err(why)) = &held.hooks {
+        tracing::warn!(why, "the hook failed");
+    }
+    match &held.how {
+        How::Frozen {
+            freeze: Ok(frozen),
+            thaw: Ok(thawed),
+        } => tracing::info!(frozen, thawed, "the file systems of the guest were frozen and thawed"),
+        How::Frozen { thaw: Err(why), .. } => tracing::warn!(why, "could not thaw the file systems of the guest"),
+        // The line that the guest was not held has said why.
+        How::Frozen { freeze: Err(_), .. } => {}
+        How::Suspended => tracing::info!("the machine stood still, and goes on"),
+        How::Free => tracing::info!("the guest was not held, as the item says"),
+    }
+}

@@ -1,0 +1,159 @@
+//! Which machines have a guard: each guard locks the folder that has the socket of its machine's backup.
+//!
+//! The kernel lets go of the lock when the guard is gone, however it went. All processes of a host see the same folder, whatever cluster, home or container they belong to.
+//! So a job of ours in a folder without a lock is a leftover, and nobody has to be asked whether its worker lives.
+//!
+//! Several machines without libvirt may have their QMP sockets in one folder. There each guard locks only one byte, which the name of the socket chooses.
+//!
+//! ◆ Whoever cannot open the folder cannot pretend to be a guard. libvirt opens the folders of its machines to the group of QEMU alone.
+
+use std::fs::File;
+use std::io;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use tresor_storage::manifest;
+
+use crate::byte_locks::{self, Beside};
+
+/// Held by the guard of a machine.
+#[derive(Debug)]
+pub struct Lock {
+    _folder: File,
+}
+
+fn try_lock(folder: &Path, operation: FlockOperation) -> io::Result<Option<File>> {
+    let folder = File::open(folder)?;
+    match flock(&folder, operation) {
+        Ok(()) => Ok(Some(folder)),
+        Err(Errno::WOULDBLOCK) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl Lock {
+    /// Takes that of a whole folder; none: somebody else has it.
+    pub fn take(folder: &Path) -> io::Result<Option<Self>> {
+        let taken = try_lock(folder, FlockOperation::NonBlockingLockExclusive)?;
+        Ok(taken.map(|folder| Self { _folder: folder }))
+    }
+}
+
+/// What the guard of a machine locks.
+#[derive(Debug, Clone)]
+pub struct Place {
+    folder: PathBuf,
+    /// None: all of the folder.
+    byte: Option<RangeInclusive<i64>>,
+}
+
+impl Place {
+    /// That of the machine whose backup has this socket. `qmp` is the socket of a machine that may share its folder with others.
+    pub fn of(socket: &Path, qmp: Option<&Path>) -> Self {
+        Self {
+            folder: socket.parent().unwrap_or(Path::new("/")).to_owned(),
+            byte: qmp.map(byte_of),
+        }
+    }
+
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// Takes the lock; none: another guard has it, or is taking one in this folder at the moment.
+    pub fn take(&self) -> io::Result<Option<Lock>> {
+        // ◆ Only one guard at a time looks and locks. One of an earlier version has the whole folder for as long as it lives.
+        let Some(whole) = Lock::take(&self.folder)? else {
+            return Ok(None);
+        };
+        let Some(byte) = &self.byte else {
+            return Ok(Some(whole));
+        };
+        let folder = File::open(&self.folder)?;
+        if byte_locks::is_locked(&folder, byte)? {
+            return Ok(None);
+        }
+        // Nobody can open a folder for writing, so there are only locks that bear others. The look before keeps these out.
+        match byte_locks::lock(&folder, byte, Beside::Shared) {
+            Ok(true) => Ok(Some(Lock { _folder: folder })),
+            // This file system locks no bytes of folders.
+            Ok(false) | Err(_) => Ok(Some(whole)),
+        }
+    }
+
+    /// Whether a guard has the lock. While a guard takes one in this folder, this may be said of its neighbours, too.
+    pub fn is_locked(&self) -> io::Result<bool> {
+        // Those who look do not stop each other.
+        if try_lock(&self.folder, FlockOperation::NonBlockingLockShared)?.is_none() {
+            return Ok(true);
+        }
+        match &self.byte {
+            Some(byte) => byte_locks::is_locked(&File::open(&self.folder)?, byte),
+            None => Ok(false),
+        }
+    }
+}
+
+/// The byte that stands for a machine in a folder.
+fn byte_of(qmp: &Path) -> RangeInclusive<i64> {
+    let name = qmp.file_name().unwrap_or_default();
+    let hash = manifest::hash(name.as_encoded_bytes());
+    let number = u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"));
+    let byte = (number >> 2) as i64;
+    byte..=byte
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    /// The place of a machine with a folder of its own.
+    fn of_libvirt(folder: &Path) -> Place {
+        Place::of(&folder.join("tresor-01"), None)
+    }
+
+    #[test]
+    fn a_machine_has_one_guard_at_a_time_and_none_when_that_is_gone() {
+        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let [place, other] = [0, 1].map(|number: usize| of_libvirt(folders[number].path()));
+        assert!(!place.is_locked().unwrap());
+        let lock = place.take().unwrap().unwrap();
+        assert!(place.is_locked().unwrap() && !other.is_locked().unwrap());
+        assert!(place.take().unwrap().is_none());
+        drop(lock);
+        assert!(!place.is_locked().unwrap());
+        assert!(place.take().unwrap().is_some());
+    }
+
+    #[test]
+    fn machines_that_share_a_folder_have_a_guard_each() {
+        let folder = tempfile::tempdir().unwrap();
+        let of = |qmp: &str, draw: &str| Place::of(&folder.path().join(draw), Some(&folder.path().join(qmp)));
+        let (web, db) = (of("web.qmp", "tresor-01"), of("db.qmp", "tresor-02"));
+        let lock = web.take().unwrap().unwrap();
+        assert!(web.is_locked().unwrap() && !db.is_locked().unwrap());
+        assert!(
+            of("web.qmp", "tresor-03").take().unwrap().is_none(),
+            "its next backup waits"
+        );
+        let _other = db.take().unwrap().unwrap();
+        drop(lock);
+        assert!(!web.is_locked().unwrap() && db.is_locked().unwrap());
+        assert!(web.take().unwrap().is_some());
+
+        // A guard of an earlier version has all of it.
+        let whole = Lock::take(folder.path()).unwrap().unwrap();
+        assert!(web.is_locked().unwrap() && web.take().unwrap().is_none());
+        drop(whole);
+        assert!(!web.is_locked().unwrap());
+    }
+
+    #[test]
+    fn of_a_machine_without_a_folder_nobody_knows() {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(of_libvirt(&folder.path().join("gone")).is_locked().is_err());
+    }
+}

@@ -1,0 +1,134 @@
+//! What a worker and a guard say to each other over their socket.
+//!
+//! The worker gives its orders first. The guard answers whether it looks after the machine. From then on the worker asks, and the guard tells.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tresor_vocabulary::ids::MachineId;
+
+use super::lock::Place;
+use super::steps::{Event, Order};
+pub use crate::apart::lines::{read, write};
+
+/// A hook of the item.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HookOrder {
+    pub name: String,
+    /// How long it may take, each time.
+    pub limit: Duration,
+}
+
+/// All that a guard has to know.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Orders {
+    pub machine: MachineId,
+    pub order: Order,
+    /// The mount points to freeze; none: all.
+    pub mounts: Vec<String>,
+    pub(crate) hook: Option<HookOrder>,
+    /// The longest that the freeze may take; none: it depends on the guest's system.
+    pub(crate) freeze_max: Option<Duration>,
+    /// The hypervisor's order to begin the job, as XML.
+    pub backup: String,
+    /// The socket in that order, by which the job is known again.
+    pub socket: String,
+    /// Where the scratch files are.
+    pub(crate) scratch: PathBuf,
+    /// The QMP socket of a QEMU without libvirt.
+    pub qmp: Option<PathBuf>,
+}
+
+impl Orders {
+    /// What the guard locks.
+    pub(super) fn place(&self) -> Place {
+        Place::of(Path::new(&self.socket), self.qmp.as_deref())
+    }
+}
+
+/// What a worker asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ask {
+    Hold,
+    Begin,
+    Release,
+    /// The connections to the job are closed, as was told.
+    HungUp,
+    /// Nothing more is wanted, and the connections are closed.
+    End,
+}
+
+impl From<Ask> for Event {
+    fn from(ask: Ask) -> Self {
+        match ask {
+            Ask::Hold => Self::Hold,
+            Ask::Begin => Self::Begin,
+            Ask::Release => Self::Release,
+            Ask::HungUp => Self::HungUp,
+            Ask::End => Self::End,
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+    use crate::live::claim::{Held, How};
+    use crate::live::guard::steps::{Hold, Told};
+    use crate::live::hypervisor::{Pause, State};
+    use crate::live::room::{Bounds, End};
+
+    #[tokio::test]
+    async fn whatever_is_said_arrives_as_it_was() {
+        let orders = Orders {
+            machine: MachineId([7; 16]),
+            order: Order {
+                hold: Hold::Freeze,
+                hook_may_fail: Some(true),
+                at_begin: State::Paused(Pause::Other(String::from("user\nwanted it"))),
+                bounds: Bounds {
+                    free_min: u64::MAX,
+                    job_max: Duration::from_millis(1500),
+                },
+            },
+            mounts: vec![String::from("/srv")],
+            hook: None,
+            backup: String::from("<domainbackup>\n</domainbackup>"),
+            freeze_max: None,
+            socket: String::from("/d/tresor-01"),
+            scratch: PathBuf::from("/d"),
+            qmp: Some(PathBuf::from("/d/qmp")),
+        };
+        let told = [
+            Told::Held(Err(String::from("no"))),
+            Told::Released(Held {
+                how: How::Frozen {
+                    freeze: Ok(2),
+                    thaw: Err(String::from("late")),
+                },
+                is_early: true,
+                hooks: Some(Ok(())),
+            }),
+            Told::HangUp(End::ScratchShort { free: 5 }),
+            Told::Ended {
+                why: None,
+                resumed: Some(true),
+            },
+        ];
+        let mut line = Vec::new();
+        write(&mut line, &orders).await.unwrap();
+        write(&mut line, &Ask::HungUp).await.unwrap();
+        for told in &told {
+            write(&mut line, told).await.unwrap();
+        }
+        let mut from = line.as_slice();
+        assert_eq!(read::<Orders>(&mut from).await.unwrap().as_ref(), Some(&orders));
+        assert_eq!(read::<Ask>(&mut from).await.unwrap(), Some(Ask::HungUp));
+        for told in &told {
+            assert_eq!(read::<Told>(&mut from).await.unwrap().as_ref(), Some(told));
+        }
+        assert_eq!(read::<Told>(&mut from).await.unwrap(), None);
+    }
+}

@@ -1,0 +1,112 @@
+//! What is known of a machine before its backup: its definition, and which records of changes are whole.
+//!
+//! Nothing of that is kept anywhere: the hypervisor is asked each time, and is the truth.
+
+use std::collections::BTreeSet;
+
+use tresor_storage::manifest::Manifest;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::{ItemId, MachineId, PointId};
+
+use super::bitmaps::{self, Bitmaps};
+use super::domain::{Domain, DomainDisk, is_same_disk};
+use super::hypervisor::State;
+use super::name;
+use super::nodes::Nodes;
+use super::past::Past;
+use super::plan::{Before, Now, Why};
+use super::xml::Element;
+use super::{LiveError, MachineConfig};
+
+/// A machine as it is now, and as the parent point has it.
+#[derive(Debug)]
+pub struct Look {
+    pub now: Now,
+    pub before: Option<Before>,
+    pub state: State,
+    /// Its definition as it was read.
+    pub definition: Element,
+    /// None: no bitmaps are kept, or QEMU does not tell them.
+    pub(super) nodes: Option<Nodes>,
+}
+
+/// What the parent point is known by: its manifest, and the definition that was kept with it.
+#[derive(Debug, Clone, Copy)]
+pub struct Parent<'a> {
+    pub manifest: &'a Manifest,
+    pub domain: Option<&'a Domain>,
+    /// Of a machine that was off: the record of changes with which it goes on.
+    pub past: Option<&'a Past>,
+    /// Of a machine that was off: what its image files looked like.
+    pub stamps: &'a str,
+}
+
+impl Parent<'_> {
+    /// The point whose bitmap began the record of changes.
+    pub fn marked(&self) -> PointId {
+        self.past.map_or(self.manifest.point, |past| past.marked)
+    }
+
+    /// Disks that can have a record of what changed since this point: they are the same as then.
+    pub(super) fn recorded<'a>(&self, now: &'a Domain) -> Vec<&'a DomainDisk> {
+        let is_known = |target: &str| match self.past {
+            Some(past) => past.changed.contains_key(target),
+            None => self.manifest.disks.iter().any(|disk| disk.name == target),
+        };
+        let disks = now.disks.iter().filter(|disk| {
+            let before = self.domain.and_then(|domain| domain.disk(&disk.target));
+            is_known(&disk.target) && before.is_some_and(|before| is_same_disk(before, disk))
+        });
+        disks.collect()
+    }
+
+    /// What a plan needs of it. `good`: disks whose records are whole.
+    pub(super) fn before(&self, good: BTreeSet<String>) -> Before {
+        Before {
+            point: self.marked(),
+            domain: self.domain.cloned(),
+            disks: self.manifest.disks.iter().map(|disk| disk.name.clone()).collect(),
+            good,
+        }
+    }
+}
+
+pub async fn look(
+    config: &MachineConfig,
+    machine: MachineId,
+    item: ItemId,
+    all: Option<Why>,
+    parent: Option<Parent<'_>>,
+) -> Result<Look, LiveError> {
+    let hypervisor = config.hypervisor.as_ref();
+    let definition = hypervisor.domain(machine).await?;
+    let domain = Domain::of(&definition)?;
+    let state = hypervisor.state(machine).await?;
+    let (nodes, all) = match config.host.bitmaps {
+        Bitmaps::Off => (None, Some(Why::NoBitmaps)),
+        _ => match bitmaps::nodes(hypervisor, machine).await {
+            Ok(nodes) => (Some(nodes), all),
+            Err(error) => {
+                tracing::warn!(error = chain(&error), "cannot track the changes of the machine's disks");
+                (None, Some(Why::Unread))
+            }
+        },
+    };
+    let before = parent.map(|parent| {
+        let since = name::bitmap(item, parent.marked());
+        let is_whole = |disk: &&DomainDisk| {
+            nodes
+                .as_ref()
+                .is_some_and(|nodes| nodes.recording(disk, &since).is_some())
+        };
+        let good = parent.recorded(&domain).into_iter().filter(is_whole);
+        parent.before(good.map(|disk| disk.target.clone()).collect())
+    });
+    Ok(Look {
+        now: Now { item, domain, all },
+        before,
+        state,
+        definition,
+        nodes,
+    })
+}

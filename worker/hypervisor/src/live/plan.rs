@@ -1,0 +1,343 @@
+//! How each disk of a machine is read: by its changes, or all of it, and why. Pure.
+//!
+//! A lost, broken or doubtful bitmap costs one full read of that disk in the same job. It never fails a backup, and never touches another disk's plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use tresor_vocabulary::ids::{ItemId, PointId};
+
+use super::domain::{Domain, DomainDisk, Medium, is_same_disk};
+use super::name;
+pub use crate::port::guest::Why;
+
+/// What a point has of a machine.
+#[derive(Debug, Clone)]
+pub struct Before {
+    /// The point.
+    pub point: PointId,
+    /// The machine's definition then; none: the point does not have it, or it cannot be read.
+    pub domain: Option<Domain>,
+    /// Names of the disks that the point has.
+    pub disks: BTreeSet<String>,
+    /// Disks whose bitmaps of that point are whole, as the hypervisor says now.
+    pub good: BTreeSet<String>,
+}
+
+/// What is known of a machine now.
+#[derive(Debug, Clone)]
+pub struct Now {
+    /// Its item.
+    pub item: ItemId,
+    /// Its definition.
+    pub domain: Domain,
+    /// Why all of every disk is to be read, where something says so.
+    pub all: Option<Why>,
+}
+
+/// How a disk is read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reading {
+    /// What a bitmap names.
+    Changes {
+        /// Its name.
+        since: String,
+    },
+    /// All of it.
+    All {
+        /// Why.
+        why: Why,
+    },
+}
+
+/// A disk that is backed up.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiskPlan {
+    /// Its target, which is its name in the point.
+    pub target: String,
+    /// How it is read.
+    pub reading: Reading,
+}
+
+/// Why a disk is not in the point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LeftOut {
+    /// A CD, a floppy disk, or an empty drive.
+    Removable,
+    /// The guest cannot change it.
+    ReadOnly,
+    /// Other machines write to it, so it has no state of this one.
+    Shared,
+    /// What is written to it is dropped when the machine ends.
+    Transient,
+    /// The guest speaks to the device itself, so the hypervisor sees no writes.
+    HostDevice,
+}
+
+impl fmt::Display for LeftOut {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Removable => "it is a removable medium",
+            Self::ReadOnly => "it is read-only",
+            Self::Shared => "other machines write to it, too",
+            Self::Transient => "it is dropped when the machine ends",
+            Self::HostDevice => "the guest uses the host's device directly",
+        })
+    }
+}
+
+/// How a machine is read.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Plan {
+    /// Its disks.
+    pub disks: Vec<DiskPlan>,
+    /// Disks that are not backed up, and why.
+    pub left_out: Vec<(String, LeftOut)>,
+}
+
+/// What a point says about its disks, a sentence for each reason: of which ones all was read, and which ones are missing. `read`: those that were read, and why all of
+/// each.
+///
+/// A first backup reads all of them as a matter of course, and nobody misses a CD.
+pub fn notes(read: &[(String, Option<Why>)], left_out: &[(String, LeftOut)]) -> Vec<String> {
+    let full = read.iter().filter_map(|(disk, why)| Some((disk, (*why)?)));
+    let full = full.filter(|(_, why)| *why != Why::First);
+    let missing = left_out.iter().map(|(disk, why)| (disk, *why));
+    let missing = missing.filter(|(_, why)| *why != LeftOut::Removable);
+    let mut notes = sentences(full, ["was read in full", "were read in full"]);
+    notes.extend(sentences(missing, ["is not in the point", "are not in the point"]));
+    notes
+}
+
+fn sentences<'a, W: fmt::Display + Ord>(
+    disks: impl Iterator<Item = (&'a String, W)>,
+    [one, several]: [&str; 2],
+) -> Vec<String> {
+    let mut reasons: BTreeMap<W, Vec<&str>> = BTreeMap::new();
+    for (disk, why) in disks {
+        reasons.entry(why).or_default().push(disk);
+    }
+    let sentence = |(why, disks): (W, Vec<&str>)| match disks[..] {
+        [disk] => format!("{disk} {one}, because {why}"),
+        _ => format!("{} {several}, each because {why}", disks.join(", ")),
+    };
+    reasons.into_iter().map(sentence).collect()
+}
+
+/// Decides for each disk by itself.
+pub fn plan(now: &Now, before: Option<&Before>) -> Plan {
+    let mut plan = Plan::default();
+    for disk in &now.domain.disks {
+        match left_out(disk) {
+            Some(why) => plan.left_out.push((disk.target.clone(), why)),
+            None => plan.disks.push(DiskPlan {
+                target: disk.target.clone(),
+                reading: reading(now, before, disk),
+            }),
+        }
+    }
+    plan
+}
+
+pub(super) fn left_out(disk: &DomainDisk) -> Option<LeftOut> {
+    match disk.medium {
+        _ if disk.image.is_none() => Some(LeftOut::Removable),
+        Medium::Removable => Some(LeftOut::Removable),
+        Medium::HostDevice => Some(LeftOut::HostDevice),
+        Medium::Disk if disk.is_read_only => Some(LeftOut::ReadOnly),
+        Medium::Disk if disk.is_shared => Some(LeftOut::Shared),
+        Medium::Disk if disk.is_transient => Some(LeftOut::Transient),
+        Medium::Disk => None,
+    }
+}
+
+fn reading(now: &Now, before: Option<&Before>, disk: &DomainDisk) -> Reading {
+    let all = |why| Reading::All { why };
+    let Some(before) = before else {
+        return all(Why::First);
+    };
+    if let Some(why) = now.all {
+        return all(why);
+    }
+    // The disk may have had another name then, if the item was no machine.
+    let Some(domain) = &before.domain else {
+        return all(Why::ImageUnknown);
+    };
+    if !before.disks.contains(&disk.target) {
+        return all(Why::NewDisk);
+    }
+    let Some(was) = domain.disk(&disk.target) else {
+        return all(Why::ImageUnknown);
+    };
+    if !is_same_disk(was, disk) {
+        return all(Why::OtherImage);
+    }
+    if !before.good.contains(&disk.target) {
+        return all(Why::BitmapGone);
+    }
+    Reading::Changes {
+        since: name::bitmap(now.item, before.point),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+    use super::*;
+    use crate::live::domain::tests::RUNNING;
+
+    const ITEM: ItemId = ItemId([1; 16]);
+    const POINT: PointId = PointId([2; 16]);
+
+    /// A machine with these disks and images, all of them qcow2.
+    fn machine(disks: &[(&str, &str)]) -> Now {
+        let mut domain = Domain::parse(RUNNING).unwrap();
+        let one = domain.disks[0].clone();
+        let disk = |(target, image): &(&str, &str)| DomainDisk {
+            target: (*target).to_owned(),
+            image: Some((*image).to_owned()),
+            below: Vec::new(),
+            ..one.clone()
+        };
+        domain.disks = disks.iter().map(disk).collect();
+        Now {
+            item: ITEM,
+            domain,
+            all: None,
+        }
+    }
+
+    fn names(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    fn readings(plan: &Plan) -> Vec<(&str, Option<Why>)> {
+        let why = |reading: &Reading| match reading {
+            Reading::Changes { since } => {
+                assert_eq!(*since, name::bitmap(ITEM, POINT));
+                None
+            }
+            Reading::All { why } => Some(*why),
+        };
+        let disks = plan.disks.iter();
+        disks.map(|disk| (disk.target.as_str(), why(&disk.reading))).collect()
+    }
+
+    #[test]
+    fn each_disk_decides_for_itself() {
+        let before = Before {
+            point: POINT,
+            domain: Some(machine(&[("vda", "/a"), ("vdb", "/b"), ("vdc", "/c")]).domain),
+            disks: names(&["vda", "vdb", "vdc"]),
+            good: names(&["vda", "vdc"]),
+        };
+        // The bitmap of vdb is broken, vdc has another image, and vdd is new.
+        let now = machine(&[("vda", "/a"), ("vdb", "/b"), ("vdc", "/d"), ("vdd", "/e")]);
+        assert_eq!(
+            readings(&plan(&now, Some(&before))),
+            [
+                ("vda", None),
+                ("vdb", Some(Why::BitmapGone)),
+                ("vdc", Some(Why::OtherImage)),
+                ("vdd", Some(Why::NewDisk)),
+            ]
+        );
+        assert!(
+            plan(&now, None)
+                .disks
+                .iter()
+                .all(|disk| disk.reading == Reading::All { why: Why::First })
+        );
+    }
+
+    #[test]
+    fn disks_that_changed_places_are_read_in_full_although_their_bitmaps_are_good() {
+        let before = Before {
+            point: POINT,
+            domain: Some(machine(&[("vda", "/a"), ("vdb", "/b")]).domain),
+            disks: names(&["vda", "vdb"]),
+            good: names(&["vda", "vdb"]),
+        };
+        let swapped = plan(&machine(&[("vda", "/b"), ("vdb", "/a")]), Some(&before));
+        let other = Some(Why::OtherImage);
+        assert_eq!(readings(&swapped), [("vda", other), ("vdb", other)]);
+        let silent = Before { domain: None, ..before };
+        let unknown = plan(&machine(&[("vda", "/a")]), Some(&silent));
+        assert_eq!(readings(&unknown), [("vda", Some(Why::ImageUnknown))]);
+    }
+
+    #[test]
+    fn what_is_doubted_or_due_is_read_in_full() {
+        let before = Before {
+            point: POINT,
+            domain: Some(machine(&[("vda", "/a")]).domain),
+            disks: names(&["vda"]),
+            good: names(&["vda"]),
+        };
+        for why in [Why::Due, Why::Distrusted] {
+            let now = Now {
+                all: Some(why),
+                ..machine(&[("vda", "/a")])
+            };
+            assert_eq!(readings(&plan(&now, Some(&before))), [("vda", Some(why))]);
+        }
+    }
+
+    #[test]
+    fn a_disk_of_any_format_is_read_by_its_changes() {
+        let domain = Domain::parse(RUNNING).unwrap();
+        let before = Before {
+            point: POINT,
+            domain: Some(domain.clone()),
+            disks: names(&["vda", "vdb", "vdc"]),
+            good: names(&["vda", "vdb", "vdc"]),
+        };
+        let now = Now {
+            item: ITEM,
+            domain,
+            all: None,
+        };
+        assert_eq!(
+            readings(&plan(&now, Some(&before))),
+            [("vda", None), ("vdb", None), ("vdc", None)]
+        );
+    }
+
+    #[test]
+    fn what_is_no_disk_of_its_own_is_left_out_and_told() {
+        let domain = Domain::parse(RUNNING).unwrap();
+        let now = Now {
+            item: ITEM,
+            domain,
+            all: None,
+        };
+        let left_out = plan(&now, None).left_out;
+        let told = left_out.iter().map(|(target, why)| (target.as_str(), *why));
+        assert_eq!(
+            told.collect::<Vec<_>>(),
+            [("vdd", LeftOut::Shared), ("sda", LeftOut::Removable)]
+        );
+    }
+
+    #[test]
+    fn a_point_tells_what_is_special_about_its_disks_and_nothing_else() {
+        let read = [
+            ("vda", None),
+            ("vdb", Some(Why::BitmapGone)),
+            ("vdc", Some(Why::NewDisk)),
+            ("vdd", Some(Why::BitmapGone)),
+        ];
+        let read = read.map(|(disk, why)| (disk.to_owned(), why));
+        let left_out = [("sda", LeftOut::Removable), ("vde", LeftOut::Shared)];
+        let left_out = left_out.map(|(disk, why)| (disk.to_owned(), why));
+        assert_eq!(
+            notes(&read, &left_out),
+            [
+                "vdc was read in full, because the last point does not have this disk",
+                "vdb, vdd were read in full, each because the record of changes is missing or broken",
+                "vde is not in the point, because other machines write to it, too",
+            ]
+        );
+        assert!(notes(&[(String::from("vda"), Some(Why::First))], &left_out[..1]).is_empty());
+    }
+}

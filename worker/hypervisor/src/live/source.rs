@@ -1,0 +1,171 @@
+//! A disk of a running machine as it was when the backup job began, read over the job's export.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::BytesMut;
+use tresor_storage::bounds::SEGMENT;
+use tresor_storage::chunk::Fingerprinter;
+use tresor_storage::recipe::{Child, Tree};
+use tresor_vocabulary::causes::chain;
+
+use super::guard::steps::HANG_UP_MAX;
+use super::name;
+use super::trust::{Suspicion, last_clean, windows};
+use crate::blocking::blocking;
+use crate::extent::{self, Extent};
+use crate::nbd::{NbdClient, NbdError, NbdOptions};
+use crate::qemu::QemuError;
+use crate::source::{
+    DiskFormat, DiskSource, SourceDescription, SourceError, SourceKind, Steadiness, buffer, check_range,
+};
+
+/// The longest that a request may take: the guest uses the same disk.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a QEMU may take to say goodbye. Then the connections are cut, because the guard does not wait for long either.
+const GOODBYE_MAX: Duration = Duration::from_secs(3);
+const _: () = assert!(GOODBYE_MAX.as_millis() < HANG_UP_MAX.as_millis());
+
+/// A disk in a backup job.
+#[derive(Debug)]
+pub struct LiveSource {
+    client: NbdClient,
+    description: SourceDescription,
+}
+
+impl LiveSource {
+    /// Connects to the export of a disk, which is named after its target. `image` is for messages.
+    pub async fn open(socket: &Path, target: &str, image: &str) -> Result<Self, SourceError> {
+        let options = NbdOptions {
+            export: target.to_owned(),
+            timeout: REQUEST_TIMEOUT,
+            ..NbdOptions::default()
+        };
+        let description = SourceDescription {
+            kind: SourceKind::Nbd,
+            // Whatever the image is: the export shows what the guest sees.
+            format: DiskFormat::Raw,
+            path: PathBuf::from(image),
+            looks_like: None,
+        };
+        match NbdClient::connect(socket, &options).await {
+            Ok(client) => Ok(Self { client, description }),
+            Err(error) => Err(failed(&description, error)),
+        }
+    }
+
+    /// Closes all connections, and waits until the server has done so, too.
+    ///
+    /// ◆ The job must not end before: QEMU has died when its NBD server was stopped while a client was connected.
+    pub async fn hang_up(&self) {
+        self.client.disconnect_within(GOODBYE_MAX).await;
+    }
+}
+
+/// Reads all that a bitmap names, from an export of its own.
+pub async fn read_bitmap(socket: &Path, export: &str, bitmap: &str) -> Result<Vec<Extent>, NbdError> {
+    let context = name::context(bitmap);
+    let options = NbdOptions {
+        export: export.to_owned(),
+        timeout: REQUEST_TIMEOUT,
+        contexts: vec![context.clone()],
+        ..NbdOptions::default()
+    };
+    let client = NbdClient::connect(socket, &options).await?;
+    let marked = client.marked(&context, Extent::new(0, client.size())).await;
+    client.disconnect_within(GOODBYE_MAX).await;
+    marked
+}
+
+/// What is to be read of a disk against the parent point.
+#[derive(Debug)]
+pub struct Changed {
+    /// What the record names, and what is not believed of the rest.
+    pub extents: Vec<Extent>,
+    /// The segments in which the parent point has data, in order.
+    pub parents: Vec<u64>,
+}
+
+/// Adds to a record of changes what is not believed of it. None: the parent's recipe cannot be read.
+pub async fn changes(
+    recorded: &[Extent],
+    disk: &dyn DiskSource,
+    parent: &Tree,
+) -> Result<Option<Changed>, SourceError> {
+    let mut suspicion = Suspicion::default();
+    let mut parents = Vec::new();
+    for (window, segments) in windows(disk.size()) {
+        let first = recorded.partition_point(|extent| extent.end() <= window.offset);
+        let end = recorded.partition_point(|extent| extent.offset < window.end());
+        let allocated = disk.allocated(window).await?;
+        let known = parents.len();
+        match parent.present(segments).await {
+            Ok(found) => parents.extend(found.into_iter().map(|(segment, _)| segment)),
+            Err(error) => {
+                tracing::warn!(
+                    image = %disk.description().path.display(),
+                    error = chain(&error),
+                    "cannot read the parent's recipe; reading all of the disk"
+                );
+                return Ok(None);
+            }
+        }
+        suspicion.add(window, &allocated, &recorded[first..end], &parents[known..]);
+    }
+    let extents = extent::union(recorded, &suspicion.finish());
+    let last = last_clean(&parents, &extents, disk.size().min(parent.root().size));
+    let later = parents.iter().filter(|segment| Some(**segment) > last);
+    let later = later.map(|segment| Extent::new(segment * SEGMENT, SEGMENT).clip(Extent::new(0, disk.size())));
+    let extents = extent::union(&extents, &extent::normalise(later.collect()));
+    Ok(Some(Changed { extents, parents }))
+}
+
+/// Compares a segment of a disk with the parent point's fingerprint of it. Without a fingerprint, nothing differs.
+pub async fn differs(
+    disk: &dyn DiskSource,
+    parent: &Tree,
+    prints: &Fingerprinter,
+    segment: u64,
+) -> Result<bool, SourceError> {
+    let Ok(Some(Child { print: Some(print), .. })) = parent.child(0, segment).await else {
+        return Ok(false);
+    };
+    let data = disk.read(segment * SEGMENT, buffer(SEGMENT as usize)).await?;
+    let prints = prints.clone();
+    Ok(blocking(move || prints.of(&data) != print).await)
+}
+
+fn failed(disk: &SourceDescription, source: NbdError) -> SourceError {
+    SourceError::Qemu {
+        path: disk.path.clone(),
+        source: QemuError::Nbd { source },
+    }
+}
+
+#[async_trait]
+impl DiskSource for LiveSource {
+    fn size(&self) -> u64 {
+        self.client.size()
+    }
+
+    fn description(&self) -> &SourceDescription {
+        &self.description
+    }
+
+    async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError> {
+        let allocated = self.client.allocated_then(within).await;
+        allocated.map_err(|error| failed(&self.description, error))
+    }
+
+    async fn read(&self, offset: u64, buffer: BytesMut) -> Result<BytesMut, SourceError> {
+        check_range(offset, buffer.len() as u64, self.size())?;
+        let read = self.client.read(offset, buffer).await;
+        read.map_err(|error| failed(&self.description, error))
+    }
+
+    /// The export has the disk of one moment for as long as the job lives. That it still does after the last read is for the job to say, and not for a disk of it.
+    async fn finish(&self) -> Result<Steadiness, SourceError> {
+        Ok(Steadiness::Steady)
+    }
+}

@@ -1,0 +1,44 @@
+//! What two processes say to each other over a socket: one JSON value in a line.
+
+use std::io;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+/// Longest line: orders for the most disks that a machine can have take a tenth of it.
+const LINE_MAX: u64 = 1 << 20;
+
+/// The next value; none: the other side has closed the connection. What was read is lost when the future is dropped.
+pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<T>> {
+    let mut line = Vec::new();
+    from.take(LINE_MAX).read_until(b'\n', &mut line).await?;
+    match line.pop() {
+        None => Ok(None),
+        Some(b'\n') => Ok(Some(serde_json::from_slice(&line)?)),
+        Some(_) => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "a line is too long, or has no end",
+        )),
+    }
+}
+
+pub async fn write(to: &mut (impl AsyncWrite + Unpin), value: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(value)?;
+    line.push(b'\n');
+    to.write_all(&line).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn half_a_line_and_an_endless_one_are_errors() {
+        let endless = vec![b' '; LINE_MAX as usize + 5];
+        for wrong in [b"5".as_slice(), b"\"five\"\n", endless.as_slice()] {
+            let mut from = wrong;
+            assert!(read::<u32>(&mut from).await.is_err());
+        }
+    }
+}

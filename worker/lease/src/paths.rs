@@ -1,0 +1,34 @@
+//! Checks the paths and disk formats in a lease.
+
+use std::path::{Path, PathBuf};
+
+use super::job_error::JobError;
+use crate::source::{DiskFormat, SourceSpec};
+
+pub fn source_spec(path: &str, format: &str, allow_live: bool, allow_backing: bool) -> Result<SourceSpec, JobError> {
+    Ok(SourceSpec {
+        path: host_path(path)?,
+        format: disk_format(format)?,
+        allow_live,
+        allow_backing,
+    })
+}
+
+/// A path of this host. A relative one would mean another place with every way in which the worker is started.
+pub fn host_path(text: &str) -> Result<PathBuf, JobError> {
+    let path = Path::new(text);
+    if path.is_absolute() {
+        return Ok(path.to_owned());
+    }
+    Err(JobError::Lease(format!("{text:?} is not an absolute path")))
+}
+
+/// A format by its name; none: by the extension.
+pub fn disk_format(text: &str) -> Result<Option<DiskFormat>, JobError> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    text.parse()
+        .map(Some)
+        .map_err(|error| JobError::Lease(format!("{error}")))
+}

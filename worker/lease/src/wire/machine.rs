@@ -1,0 +1,203 @@
+//! Between the port's words of machines and the messages of `agent.proto`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tresor_proto::v1;
+use tresor_vocabulary::ids::{ItemId, MachineId};
+
+use super::{array, none_if_empty, point_made, some_id, unreadable};
+use crate::failure::Failure;
+use crate::port::guest::{Hold, State, Why};
+use crate::port::machine::{
+    Hook, MachineAt, MachineMade, MachineTarget, MachineWork, MachinesMade, Next, Reached, SeenMachine,
+};
+use crate::port::{CallError, LeaseId, Life};
+
+pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String> {
+    Ok(MachineWork {
+        at: match work.qmp.is_empty() {
+            true => MachineAt::Libvirt(MachineId(array("machine's UUID", &work.uuid)?)),
+            false => MachineAt::Qmp(PathBuf::from(work.qmp)),
+        },
+        hold: match work.freeze.as_str() {
+            "agent" => Hold::Freeze,
+            "suspend" => Hold::Suspend,
+            "none" => Hold::Nothing,
+            other => return Err(format!("{other:?} is no way to hold a guest")),
+        },
+        mounts: work.mounts,
+        hook: none_if_empty(work.hook).map(|name| Hook {
+            name,
+            may_fail: work.hook_may_fail,
+            limit: Duration::from_millis(work.hook_limit_ms.into()),
+        }),
+        // Whatever a later version calls it: reading everything is never wrong.
+        read_all: match work.read_all.as_str() {
+            "" => None,
+            "distrusted" => Some(Why::Distrusted),
+            _ => Some(Why::Due),
+        },
+        moment: Some(work.moment).filter(|moment| *moment != 0),
+    })
+}
+
+pub(super) fn machine_target(target: v1::MachineTarget) -> MachineTarget {
+    let v1::MachineTarget {
+        name,
+        same_identity,
+        networks,
+        start,
+    } = target;
+    MachineTarget {
+        name,
+        same_identity,
+        networks,
+        start,
+    }
+}
+
+pub(super) fn machines_made(done: &MachinesMade) -> v1::MachinesMade {
+    let made = |made: &MachineMade| v1::MachineMade {
+        item: made.item.0.to_vec().into(),
+        point: Some(point_made(&made.made)),
+        less: made.less.clone(),
+        read_all: made.read_all,
+        bitmap_lied: made.bitmap_lied,
+        moment: made.moment.unwrap_or(0),
+        notes: made.notes.clone(),
+        counts: Some(made.counts.into()),
+    };
+    let failed = |(item, failure): &(ItemId, Failure)| v1::MachineFailed {
+        item: item.0.to_vec().into(),
+        kind: v1::FailRequest::word_of(failure.kind).to_owned(),
+        message: failure.message.clone(),
+        hint: failure.hint.clone(),
+    };
+    v1::MachinesMade {
+        made: done.made.iter().map(made).collect(),
+        failed: done.failed.iter().map(failed).collect(),
+    }
+}
+
+pub fn report_machines(life: Life, machines: &[SeenMachine]) -> v1::ReportMachinesRequest {
+    let seen = |seen: &SeenMachine| v1::SeenMachine {
+        uuid: seen.machine.0.to_vec().into(),
+        name: seen.name.clone(),
+        state: match seen.state {
+            State::Running => "running",
+            State::Paused(_) => "paused",
+            State::Off | State::Other(_) => "off",
+        }
+        .to_owned(),
+        bytes: seen.bytes,
+        disks: seen.disks,
+        metadata: seen.metadata.clone(),
+        marked_by: seen.marked_by.iter().map(|item| item.0.to_vec().into()).collect(),
+    };
+    v1::ReportMachinesRequest {
+        life: life.0.to_vec().into(),
+        machines: machines.iter().map(seen).collect(),
+    }
+}
+
+pub fn forget(message: v1::ReportMachinesResponse) -> Result<Vec<(MachineId, ItemId)>, CallError> {
+    let read = |mark: v1::Mark| {
+        let machine = MachineId(array("machine's UUID", &mark.machine)?);
+        Ok::<_, String>((machine, ItemId(array("item id", &mark.item)?)))
+    };
+    let marks = message.forget.into_iter().map(read);
+    marks.collect::<Result<_, _>>().map_err(unreadable)
+}
+
+pub fn gather(life: Life, lease: LeaseId, reached: Reached) -> v1::GatherRequest {
+    let word = match reached {
+        Reached::Ready => "ready",
+        Reached::Held => "held",
+        Reached::Begun => "begun",
+        Reached::Released => "released",
+        Reached::Loose => "loose",
+    };
+    v1::GatherRequest {
+        life: life.0.to_vec().into(),
+        lease: some_id(lease),
+        reached: word.to_owned(),
+    }
+}
+
+/// None: not all are as far.
+pub(crate) fn gathered(message: &v1::GatherResponse) -> Option<Next> {
+    Some(match message.next.as_str() {
+        "" => return None,
+        "hold" => Next::Hold,
+        "begin" => Next::Begin,
+        "release" => Next::Release,
+        "together" => Next::Together,
+        // Also what a later version may say: who goes on alone claims nothing.
+        _ => Next::Alone,
+    })
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    fn work() -> v1::MachineWork {
+        v1::MachineWork {
+            uuid: vec![7; 16].into(),
+            freeze: String::from("agent"),
+            hook: String::from("postgres"),
+            hook_limit_ms: 30_000,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_machine_is_found_by_its_uuid_or_its_socket_and_never_by_half_of_one() {
+        let by_uuid = machine_work(work()).unwrap();
+        assert_eq!(by_uuid.at, MachineAt::Libvirt(MachineId([7; 16])));
+        assert_eq!(by_uuid.hook.unwrap().limit, Duration::from_secs(30));
+        assert_eq!((by_uuid.read_all, by_uuid.moment), (None, None));
+        let by_socket = v1::MachineWork {
+            uuid: Vec::new().into(),
+            qmp: String::from("/run/web.qmp"),
+            ..work()
+        };
+        let socket = PathBuf::from("/run/web.qmp");
+        assert_eq!(machine_work(by_socket).unwrap().at, MachineAt::Qmp(socket));
+        let half = v1::MachineWork {
+            uuid: vec![7; 8].into(),
+            ..work()
+        };
+        assert!(machine_work(half).is_err());
+    }
+
+    #[test]
+    fn a_way_to_hold_a_guest_that_is_not_known_is_refused_and_a_reason_to_read_all_is_followed() {
+        let odd = v1::MachineWork {
+            freeze: String::from("of tomorrow"),
+            ..work()
+        };
+        assert!(machine_work(odd).unwrap_err().contains("of tomorrow"));
+        for (word, why) in [
+            ("due", Why::Due),
+            ("distrusted", Why::Distrusted),
+            ("of tomorrow", Why::Due),
+        ] {
+            let asked = v1::MachineWork {
+                read_all: word.to_owned(),
+                ..work()
+            };
+            assert_eq!(machine_work(asked).unwrap().read_all, Some(why), "{word}");
+        }
+    }
+
+    #[test]
+    fn who_hears_a_word_that_is_not_known_claims_no_common_moment() {
+        let next = |word: &str| gathered(&v1::GatherResponse { next: word.to_owned() });
+        assert_eq!(next(""), None);
+        assert_eq!(next("together"), Some(Next::Together));
+        assert_eq!(next("of tomorrow"), Some(Next::Alone));
+    }
+}

@@ -1,0 +1,283 @@
+//! Messages about vaults with several stores.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tresor_proto::damage::Damage;
+use tresor_proto::v1;
+use tresor_storage::backend::{PackRun, PartPut, Placed};
+use tresor_storage::catalogue::NamedStore;
+use tresor_storage::ids::{ClusterId, PackId, PartId, Writer};
+use tresor_vocabulary::ids::SessionId;
+use tresor_vocabulary::level::Level;
+
+use super::super::port::store::{Copied, OwedRow, Reached, StoreStanding, StoreTask, StoreWork, VaultStore};
+use super::super::port::{CallError, LeaseId};
+use super::{logged_point, some_id, unreadable};
+
+/// Stores of a vault.
+const STORES_MAX: usize = 64;
+/// Processes that write for one session, and runs of packs on which it relies.
+const PLACED_MAX: usize = 1 << 16;
+
+fn pack_name(pack: PackId) -> v1::PackName {
+    v1::PackName {
+        cluster: pack.writer.cluster.0,
+        session: pack.writer.session.0,
+        part: pack.writer.part.0,
+        pack: pack.seq,
+    }
+}
+
+fn pack_id(name: &v1::PackName) -> PackId {
+    let writer = Writer::new(ClusterId(name.cluster), SessionId(name.session), PartId(name.part));
+    PackId::new(writer, name.pack)
+}
+
+fn number(number: u32) -> Result<u16, String> {
+    u16::try_from(number).map_err(|_| format!("no store has the number {number}"))
+}
+
+pub(super) fn vault_stores(stores: Vec<v1::VaultStore>) -> Result<Vec<VaultStore>, String> {
+    if stores.len() > STORES_MAX {
+        return Err(format!("{} stores are too many", stores.len()));
+    }
+    stores.into_iter().map(vault_store).collect()
+}
+
+fn vault_store(store: v1::VaultStore) -> Result<VaultStore, String> {
+    let standing = StoreStanding::of(&store.standing);
+    Ok(VaultStore {
+        number: number(store.number)?,
+        standing: standing.ok_or_else(|| format!("no store is {:?}", store.standing))?,
+        since: store.since,
+        url: store.url,
+        region: store.region,
+        is_direct: store.direct,
+        is_away: store.away,
+        last: store.last.as_ref().map(pack_id),
+        has_parent: store.has_parent,
+        damage: Arc::new(Damage::from_bytes(&store.damage).map_err(|error| format!("known damage {error}"))?),
+        relays: store.relays,
+        is_needed: store.needed,
+    })
+}
+
+pub(super) fn store_work(work: &v1::StoreWork) -> Result<StoreWork, String> {
+    let task = match work.task.as_str() {
+        "copy" => StoreTask::Copy {
+            from: Reached {
+                done: work.done,
+                level: work.whole,
+                passed: work.passed,
+                swept: work.swept,
+            },
+            keeps: work.keeps,
+        },
+        "verify" => {
+            let level = Level::of(&work.level);
+            StoreTask::Verify(level.ok_or_else(|| format!("this version knows no verify level {:?}", work.level))?)
+        }
+        "test" => StoreTask::Test,
+        "empty" => StoreTask::Empty,
+        "check" => StoreTask::Check,
+        other => return Err(format!("nobody does {other:?} in a store")),
+    };
+    Ok(StoreWork {
+        store: number(work.store)?,
+        task,
+    })
+}
+
+/// Also says it to the worker that asked for a range.
+pub fn placed(placed: &Placed) -> v1::Placed {
+    let part = |put: &PartPut| v1::PartPut {
+        part: put.writer.part.0,
+        packs: put.packs,
+        segments: put.segments,
+    };
+    let run = |run: &PackRun| v1::PackRun {
+        first: Some(pack_name(run.first)),
+        count: run.count,
+    };
+    v1::Placed {
+        whole_in: placed.whole_in.iter().map(|number| u32::from(*number)).collect(),
+        parts: placed.parts.iter().map(part).collect(),
+        relies: placed.relies.iter().map(run).collect(),
+    }
+}
+
+/// What was put for a session.
+pub fn placed_of(message: &v1::Placed, (cluster, session): (ClusterId, SessionId)) -> Result<Placed, String> {
+    if message.parts.len() > PLACED_MAX || message.relies.len() > PLACED_MAX {
+        return Err(String::from("a session has put too much"));
+    }
+    let part = |put: &v1::PartPut| PartPut {
+        writer: Writer::new(cluster, session, PartId(put.part)),
+        packs: put.packs,
+        segments: put.segments,
+    };
+    let run = |run: &v1::PackRun| {
+        let first = run.first.as_ref().map(pack_id);
+        let first = first.filter(|first| first.seq.checked_add(run.count).is_some());
+        Ok::<_, String>(PackRun {
+            first: first.ok_or("packs without a name")?,
+            count: run.count,
+        })
+    };
+    Ok(Placed {
+        whole_in: message
+            .whole_in
+            .iter()
+            .map(|store| number(*store))
+            .collect::<Result<BTreeSet<u16>, _>>()?,
+        parts: message.parts.iter().map(part).collect(),
+        relies: message.relies.iter().map(run).collect::<Result<_, _>>()?,
+    })
+}
+
+pub(crate) fn owed_row(row: &v1::OwedRow) -> Result<OwedRow, CallError> {
+    let of = (ClusterId(row.cluster), SessionId(row.session));
+    let put = row.placed.as_ref().map(|put| placed_of(put, of)).transpose();
+    Ok(OwedRow {
+        index: row.index,
+        points: row.points.iter().map(logged_point).collect::<Result<_, _>>()?,
+        placed: put.map_err(unreadable)?.unwrap_or_default(),
+        is_list: row.list,
+    })
+}
+
+pub fn copied(copied: &Copied) -> v1::Copied {
+    let Reached {
+        done,
+        level,
+        passed,
+        swept,
+    } = copied.reached;
+    v1::Copied {
+        done,
+        whole: level,
+        passed,
+        swept,
+        compared: copied.is_compared,
+        last: copied.last.map(pack_name),
+        lost: copied.lost.to_bytes().into(),
+        harmed: copied.harmed.iter().map(|point| point.0.to_vec().into()).collect(),
+        mended: copied.mended.to_bytes().into(),
+    }
+}
+
+pub fn doubt_store(id: LeaseId, store: u16, (why, damage): (&str, &Damage)) -> v1::DoubtStoreRequest {
+    v1::DoubtStoreRequest {
+        id: some_id(id),
+        store: store.into(),
+        why: why.to_owned(),
+        damage: damage.to_bytes().into(),
+    }
+}
+
+/// The stores that a catalogue names, of a vault that was taken over.
+pub(super) fn named(stores: &[NamedStore]) -> Vec<v1::VaultStore> {
+    let store = |store: &NamedStore| v1::VaultStore {
+        url: store.url.clone(),
+        region: store.region.clone(),
+        direct: !store.follows,
+        ..Default::default()
+    };
+    stores.iter().map(store).collect()
+}
+
+/// The stores that a catalogue is to name.
+pub(super) fn to_be_named(stores: Vec<v1::VaultStore>) -> Vec<NamedStore> {
+    let named = |store: v1::VaultStore| NamedStore {
+        url: store.url,
+        region: store.region,
+        follows: !store.direct,
+    };
+    stores.into_iter().map(named).collect()
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    const OF: (ClusterId, SessionId) = (ClusterId(7), SessionId(50));
+
+    fn pack(session: u64, seq: u32) -> PackId {
+        PackId::new(Writer::new(ClusterId(7), SessionId(session), PartId(3)), seq)
+    }
+
+    #[test]
+    fn what_was_put_survives_the_wire() {
+        let put = Placed {
+            whole_in: BTreeSet::from([0, 2]),
+            parts: vec![PartPut {
+                writer: pack(50, 0).writer,
+                packs: 9,
+                segments: 1,
+            }],
+            relies: vec![PackRun {
+                first: pack(40, 5),
+                count: 3,
+            }],
+        };
+        assert_eq!(placed_of(&placed(&put), OF).unwrap(), put);
+        let beyond = v1::Placed {
+            whole_in: vec![1 << 16],
+            ..Default::default()
+        };
+        assert!(placed_of(&beyond, OF).is_err());
+        let endless = v1::PackRun {
+            first: Some(pack_name(pack(40, 5))),
+            count: u32::MAX,
+        };
+        let endless = v1::Placed {
+            relies: vec![endless],
+            ..Default::default()
+        };
+        assert!(placed_of(&endless, OF).is_err());
+    }
+
+    #[test]
+    fn stores_and_work_of_later_versions_are_refused() {
+        let store = v1::VaultStore {
+            number: 1,
+            url: String::from("file:///b"),
+            standing: String::from("counts"),
+            direct: true,
+            last: Some(pack_name(pack(50, 8))),
+            ..Default::default()
+        };
+        let read = vault_stores(vec![store.clone()]).unwrap();
+        assert!(read[0].is_written() && read[0].last == Some(pack(50, 8)));
+        let strange = v1::VaultStore {
+            standing: String::from("of tomorrow"),
+            ..store
+        };
+        assert!(vault_stores(vec![strange]).is_err());
+
+        let work = v1::StoreWork {
+            store: 1,
+            task: String::from("copy"),
+            done: 9,
+            whole: 8,
+            ..Default::default()
+        };
+        let read = store_work(&work).unwrap();
+        let from = Reached {
+            done: 9,
+            level: 8,
+            ..Reached::default()
+        };
+        assert_eq!(read.task, StoreTask::Copy { from, keeps: false });
+        for (task, level) in [("paint", ""), ("verify", "of tomorrow")] {
+            let strange = v1::StoreWork {
+                task: task.to_owned(),
+                level: level.to_owned(),
+                ..work.clone()
+            };
+            assert!(store_work(&strange).is_err());
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Points that a store lacks, because no store has all of their data whole.
+
+use std::collections::BTreeSet;
+
+use tresor_vocabulary::ids::PointId;
+
+use super::{CopyError, CopyPort};
+use crate::control::ControlError;
+use crate::port::store::{Copied, Reached};
+
+/// Points that one report names: what one entry of the log takes.
+const REPORTED_MAX: usize = 10_000;
+
+/// Such points, as far as a copy job has found them.
+#[derive(Default)]
+pub(super) struct Harmed {
+    points: BTreeSet<PointId>,
+    /// Those of them of which the log has heard, because there were too many for one report.
+    told: BTreeSet<PointId>,
+    /// All of which the log may have heard.
+    named: BTreeSet<PointId>,
+}
+
+impl Harmed {
+    pub(super) fn insert(&mut self, point: PointId) {
+        self.points.insert(point);
+    }
+
+    pub(super) fn extend<'p>(&mut self, points: impl IntoIterator<Item = &'p PointId>) {
+        self.points.extend(points);
+    }
+
+    /// The store has the point after all.
+    ///
+    /// ◆ The log may have heard that it lacks the point. It takes that back only when another attempt begins, and only for points that the store is still to get. So this one
+    /// has to end before it says that it brought the point.
+    pub(super) fn brought(&mut self, point: PointId) -> Result<(), CopyError> {
+        self.points.remove(&point);
+        match self.named.contains(&point) {
+            true => Err(CopyError::Whole(point)),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn contains(&self, point: PointId) -> bool {
+        self.points.contains(&point)
+    }
+
+    /// The points that the next report has to name.
+    ///
+    /// ◆ The log has to know all points that the store lacks before it hears how far the store is. So those come first for which one report has no room. `from` is what the
+    /// log knows of the store already.
+    pub(super) async fn rest(&mut self, port: &dyn CopyPort, from: Reached) -> Result<Vec<PointId>, ControlError> {
+        loop {
+            let untold = self.points.difference(&self.told).copied();
+            let mut next: Vec<PointId> = untold.take(REPORTED_MAX + 1).collect();
+            let is_last = next.len() <= REPORTED_MAX;
+            next.truncate(REPORTED_MAX);
+            self.named.extend(&next);
+            if is_last {
+                return Ok(next);
+            }
+            let first = Copied {
+                reached: from,
+                harmed: next,
+                ..Copied::default()
+            };
+            port.report(&first).await?;
+            self.told.extend(first.harmed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+
+    use std::sync::Mutex;
+
+    use async_trait::async_trait;
+
+    use super::*;
+    use crate::port::store::OwedRow;
+    use crate::port::sweep::ItemShare;
+    use crate::port::{AdoptedPoint, LoggedPoint};
+
+    /// A log that hears reports, and nothing else.
+    #[derive(Default)]
+    struct Log(Mutex<Vec<Copied>>);
+
+    #[async_trait]
+    impl CopyPort for Log {
+        async fn owed(&self, _: u64) -> Result<Vec<OwedRow>, ControlError> {
+            unreachable!("it only hears reports")
+        }
+
+        async fn points(&self, _: ItemShare) -> Result<Vec<LoggedPoint>, ControlError> {
+            unreachable!("it only hears reports")
+        }
+
+        async fn counts(&self, _: PointId) -> Result<bool, ControlError> {
+            unreachable!("it only hears reports")
+        }
+
+        async fn report(&self, copied: &Copied) -> Result<(), ControlError> {
+            self.0.lock().unwrap().push(copied.clone());
+            Ok(())
+        }
+
+        async fn adopt(&self, _: &[AdoptedPoint]) -> Result<u64, ControlError> {
+            unreachable!("it only hears reports")
+        }
+
+        async fn dropped(&self, _: &[PointId]) -> Result<(), ControlError> {
+            unreachable!("it only hears reports")
+        }
+
+        async fn doubt(&self, _: &str) -> Result<bool, ControlError> {
+            unreachable!("it only hears reports")
+        }
+    }
+
+    #[tokio::test]
+    async fn the_log_hears_of_every_harmed_point_before_it_hears_how_far_the_store_is() {
+        let points: Vec<PointId> = (0..25_001_u128).map(|number| PointId(number.to_be_bytes())).collect();
+        let from = Reached {
+            done: 7,
+            level: 7,
+            ..Reached::default()
+        };
+        let (log, mut harmed) = (Log::default(), Harmed::default());
+        harmed.extend(&points);
+        let last = harmed.rest(&log, from).await.unwrap();
+        let told = log.0.lock().unwrap().clone();
+        let sizes: Vec<usize> = told.iter().map(|said| said.harmed.len()).collect();
+        assert_eq!((sizes, last.len()), (vec![10_000, 10_000], 5_001));
+        assert!(told.iter().all(|said| said.reached == from && !said.is_compared));
+        let all = told.iter().flat_map(|said| &said.harmed).chain(&last);
+        assert!(all.eq(&points));
+
+        // The next report has less to say.
+        assert_eq!(harmed.rest(&log, from).await.unwrap(), last);
+        assert_eq!(log.0.lock().unwrap().len(), told.len());
+    }
+
+    #[tokio::test]
+    async fn an_attempt_ends_that_brings_a_point_of_which_the_log_has_heard_otherwise() {
+        let (log, mut harmed) = (Log::default(), Harmed::default());
+        let [early, late] = [1, 2].map(|number| PointId([number; 16]));
+        harmed.insert(early);
+        harmed.brought(early).unwrap();
+        harmed.insert(late);
+        assert_eq!(harmed.rest(&log, Reached::default()).await.unwrap(), [late]);
+        harmed.brought(early).unwrap();
+        assert!(harmed.brought(late).is_err());
+    }
+}

@@ -1,0 +1,280 @@
+//! Lists of packs in a store that copy jobs fill: what was moved comes first, and then what went is deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tresor_storage::Doing as _;
+use tresor_storage::backend::BackendError;
+use tresor_storage::copy::{Copy, Sources};
+use tresor_storage::ids::{ListId, PackId, Writer};
+use tresor_storage::sweep::{List, Moved, Names, Standing, read_moved, read_names};
+use tresor_storage::vault::{Vault, names};
+use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::{Copier, LOOKS, names_in};
+use crate::backup::writer_of;
+use crate::control::catalogue::read_newest;
+use crate::control::stores::is_there;
+use crate::control::{ControlError, manifests};
+use crate::error::WorkerError;
+use crate::port::LoggedPoint;
+use crate::port::sweep::ItemShare;
+use crate::sweep::deleting::{
+    BATCH, Leading, Place, delete_all, delete_packs, lead_on, outdated, still_needed, unneeded,
+};
+
+#[async_trait]
+impl Place for Copier<'_> {
+    fn here(&self) -> &Vault {
+        &self.there
+    }
+
+    async fn check_claim(&self) -> Result<(), ControlError> {
+        Copier::check_claim(self).await
+    }
+}
+
+impl Copier<'_> {
+    /// Brings the newest list, with all that leads to what was moved. Call it when the store has everything that came before the list.
+    ///
+    /// ◆ The list comes last. So whoever takes the vault over from this store alone can go on with every list that it finds there.
+    pub(super) async fn take_list(&mut self) -> Result<(), WorkerError> {
+        let Some(counted) = &self.list else { return Ok(()) };
+        let list = &counted.list;
+        if holds(Rule::Heirs) && !self.engine.keeps {
+            // ◆ If nothing leads on from an old pack, this store may have the only copy of what was moved.
+            self.keeps |= !self.lead_on(list).await?;
+        }
+        if !self.is_main {
+            let all = names_in(self.engine.vault.backend.as_ref(), names::LISTS).await?;
+            let is_part = |name: &&String| names::parse_list_part(name).is_some_and(|(id, _)| id == list.id);
+            self.copy_objects(all.iter().filter(is_part).cloned().collect()).await?;
+            self.copy_objects(vec![names::list(list.id)]).await?;
+            self.bring_catalogue().await?;
+        }
+        self.listed = self.listed.max(counted.at);
+        Ok(())
+    }
+
+    /// ◆ What the newest list moved is in its papers: the main store may have no objects of it yet. What earlier lists moved is in the main store.
+    ///
+    /// Answers whether this store has all of that now.
+    async fn lead_on(&self, list: &List) -> Result<bool, WorkerError> {
+        let main = Vault::in_main(&self.engine.vault);
+        let mut lost = 0;
+        let mut there = names_in(self.target(), names::MOVED).await?;
+        if !self.is_main {
+            for session in &list.moves {
+                let attempt = ListId {
+                    session: *session,
+                    ..list.id
+                };
+                let papers = names_in(self.engine.vault.backend.as_ref(), &names::papers(attempt)).await?;
+                self.copy_objects(papers.into_iter().collect()).await?;
+            }
+            let moved = names_in(main.backend.as_ref(), names::MOVED).await?;
+            let sources = [Arc::clone(&main.backend)];
+            let sources = Sources {
+                vault: main.id,
+                stores: &sources,
+            };
+            lost = self
+                .copy_from(&sources, moved.difference(&there).cloned().collect())
+                .await?;
+            there.extend(moved);
+        }
+        let names = Names {
+            moved: there.iter().filter_map(|name| names::parse_moved(name)).collect(),
+            ..Names::default()
+        };
+        let leading = Leading {
+            papers: &self.engine.vault,
+            writer: writer_of(self.engine.session),
+        };
+        lead_on(&self.there, &leading, list, (&names, &gone(list))).await?;
+        Ok(lost == 0)
+    }
+
+    /// Brings what was moved out of a pack that no store has any more. This is for a store that may lack what the newest list moved. Answers whether nothing is lost.
+    ///
+    /// ◆ Another store that has this list also has everything that leads to what was moved, or still the packs. So if that one has neither, nobody needs the pack.
+    pub(super) async fn bring_moved(&self, old: PackId) -> Result<bool, WorkerError> {
+        let mut has_list = false;
+        for other in &self.others {
+            let from = self.there.in_store(Arc::clone(other));
+            match read_moved(&from, old).await {
+                Ok(moved) => {
+                    let is_whole = self.bring_heirs(&from, &moved).await?;
+                    self.copy_objects(vec![names::moved(old)]).await?;
+                    return Ok(is_whole);
+                }
+                Err(error) if error.is_lost() => {}
+                Err(error) => return Err(error.into()),
+            }
+            if let Some(newest) = self.engine.list {
+                has_list |= is_there(other.as_ref(), &names::list(newest.id)).await?;
+            }
+        }
+        let list = self.list.as_ref().map(|counted| &counted.list);
+        Ok(has_list && list.is_some_and(|list| list.standing(old) == Standing::Gone))
+    }
+
+    /// Brings the packs to which an object in `moved/` leads. If a later cycle has moved their data again, it brings what leads there. `from` is the vault in the store
+    /// that has the object. Answers whether this store has all of it now.
+    pub(super) async fn bring_heirs(&self, from: &Vault, moved: &Moved) -> Result<bool, WorkerError> {
+        let mut heirs: Vec<PackId> = moved.places().map(|new| new.pack).collect();
+        let (mut seen, mut is_whole) = (BTreeSet::new(), true);
+        while let Some(heir) = heirs.pop() {
+            if !seen.insert(heir) {
+                continue;
+            }
+            match self.sources().pack(self.target(), heir).await? {
+                Copy::Put(_) | Copy::There => continue,
+                Copy::Missing | Copy::Damaged => {}
+            }
+            match read_moved(from, heir).await {
+                Ok(later) => {
+                    self.copy_objects(vec![names::moved(heir)]).await?;
+                    heirs.extend(later.places().map(|new| new.pack));
+                }
+                Err(error) if error.is_lost() => is_whole = false,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(is_whole)
+    }
+
+    /// Brings the newest catalogue, if the list that it names is there.
+    pub(super) async fn bring_catalogue(&self) -> Result<(), WorkerError> {
+        let found = read_newest(&Vault::in_main(&self.engine.vault)).await?;
+        let Some(id) = found.id.filter(|_| !self.is_main) else {
+            return Ok(());
+        };
+        if let Some(list) = found.catalogue.list {
+            let name = names::list(list);
+            match self.target().length(&name).await {
+                Err(BackendError::NotFound(..)) => return Ok(()),
+                there => there.doing(|| format!("look for {name}"))?,
+            };
+        }
+        let parts = (0..)
+            .zip(&found.catalogue.parts)
+            .map(|(number, _)| id.part_name(number));
+        self.copy_objects(parts.collect()).await?;
+        self.copy_objects(vec![id.object_name()]).await?;
+        Ok(())
+    }
+
+    /// Deletes by the newest list, when the store has everything up to there.
+    ///
+    /// ◆ Manifests go before packs, also those of points that were given up since: what was moved out of a pack may be gone by now, too.
+    pub(super) async fn delete(&mut self) -> Result<(), WorkerError> {
+        let Some(counted) = self.list.as_ref().filter(|_| !self.is_main && !self.keeps) else {
+            return Ok(());
+        };
+        let (list, at) = (&counted.list, counted.at);
+        let is_level = self.reached.level >= at || !holds(Rule::Level);
+        if !is_level || self.reached.swept >= at {
+            return Ok(());
+        }
+        if self.engine.list.as_ref().is_some_and(|newest| newest.id != list.id) {
+            // Nobody can read the newest one. The next one lets the same packs go.
+            self.reached.swept = at;
+            return Ok(());
+        }
+        // ◆ Whoever takes the vault over from this store goes by the list that its newest catalogue names. The main store may have no catalogue with this one yet. A
+        // store that is not level has none with this list either.
+        self.bring_catalogue().await?;
+        let is_named = read_newest(&self.there).await?.catalogue.list == Some(list.id);
+        if !is_named && holds(Rule::Level) {
+            return Ok(());
+        }
+        if holds(Rule::Manifests) {
+            self.delete_given_up().await?;
+        }
+        // A list names all packs that any store had, so nobody has to look here.
+        let needed = still_needed(&self.there, &self.engine.damage, list.gone()).await?;
+        let packs = list.gone().filter(|pack| !needed.contains(pack));
+        let packs: Vec<String> = packs.map(names::pack).collect();
+        let place: &Self = self;
+        delete_all(place, &packs).await?;
+
+        let mut rest = place.unneeded_segments(list).await?;
+        rest.extend(unneeded(&place.engine.vault, list).await?.into_iter().map(names::moved));
+        rest.extend(outdated(place, list, BTreeSet::new()).await?);
+        delete_all(place, &rest).await?;
+        self.reached.swept = at;
+        Ok(())
+    }
+
+    /// Deletes gone packs in a store that is too full to get what it lacks. Needs no put. Returns whether any went.
+    ///
+    /// ◆ A pack stays if a point that this store shows needs it. Points that it does not show yet may need one that goes. So the log first hears that packs were
+    /// passed over, and the store shows no further point before it has what the list moved.
+    pub(super) async fn make_room(&mut self) -> Result<bool, WorkerError> {
+        let Some(counted) = self.list.as_ref().filter(|_| !self.keeps) else {
+            return Ok(false);
+        };
+        let (at, there) = (counted.at, read_names(&self.there).await?);
+        let mut packs = crate::sweep::deleting::gone(&counted.list, &there);
+        if packs.is_empty() {
+            return Ok(false);
+        }
+        self.delete_given_up().await?;
+        let mut needed = self.needed(&self.there);
+        for name in names_in(self.target(), names::POINTS).await? {
+            let (manifest, _) = manifests::read(&self.there, &name).await?;
+            for pack in needed.by(&manifest).await? {
+                packs.remove(&pack);
+            }
+        }
+        let kept = still_needed(&self.there, &self.engine.damage, packs.keys().copied()).await?;
+        packs.retain(|pack, _| !kept.contains(pack));
+        if packs.is_empty() {
+            return Ok(false);
+        }
+        self.reached.passed = self.reached.passed.max(at);
+        self.report().await?;
+        delete_packs(self, &packs).await?;
+        Ok(true)
+    }
+
+    /// Deletes manifests of points that were given up. The log keeps such a point until each store has said so.
+    pub(super) async fn delete_given_up(&self) -> Result<(), WorkerError> {
+        for number in 0..LOOKS {
+            let share = ItemShare { number, parts: LOOKS };
+            let points = self.engine.port.points(share).await?.into_iter();
+            let given_up = points.filter(|logged| logged.given_up.is_some());
+            let given_up: Vec<LoggedPoint> = given_up.collect();
+            for some in given_up.chunks(BATCH) {
+                let name = |logged: &LoggedPoint| names::point(logged.item, logged.point);
+                let kept = delete_all(self, &some.iter().map(name).collect::<Vec<_>>()).await?;
+                let gone = some.iter().filter(|logged| !kept.contains(&name(logged)));
+                let gone: Vec<PointId> = gone.map(|logged| logged.point).collect();
+                if !gone.is_empty() {
+                    self.engine.port.dropped(&gone).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Index segments of sessions that had ended and have no pack in the list.
+    async fn unneeded_segments(&self, list: &List) -> Result<Vec<String>, WorkerError> {
+        let struck = list.struck().map(|(_, pack)| pack);
+        let left: BTreeSet<Writer> = list.good().chain(struck).map(|pack| pack.writer).collect();
+        let is_unneeded = |name: &String| {
+            let segment = names::parse_index_segment(name);
+            segment.is_some_and(|segment| list.had_ended(segment.writer) && !left.contains(&segment.writer))
+        };
+        let segments = names_in(self.target(), names::INDEX).await?;
+        Ok(segments.into_iter().filter(is_unneeded).collect())
+    }
+}
+
+/// Packs that a list lets go. Nobody needs their lengths here.
+fn gone(list: &List) -> BTreeMap<PackId, u32> {
+    list.gone().map(|pack| (pack, 0)).collect()
+}

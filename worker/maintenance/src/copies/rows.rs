@@ -1,0 +1,253 @@
+//! Works off what the log owes a store: first the packs of rows, and then the manifests of their points.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tresor_storage::copy::{Copy, Needed, Sources};
+use tresor_storage::ids::PackId;
+use tresor_storage::vault::{Vault, names};
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::{Copier, OBJECTS, PACKS};
+use crate::control::manifests::read_logged;
+use crate::error::WorkerError;
+use crate::port::LoggedPoint;
+use crate::port::store::OwedRow;
+
+/// Rows that are worked off between two reports.
+const ROWS: usize = 64;
+/// And packs: some 10 GB.
+pub(super) const PACKS_A_STEP: usize = 320;
+/// Packs that a job remembers to be there.
+const SEEN_MAX: usize = 1 << 18;
+
+impl Copier<'_> {
+    /// ◆ Whether points may be shown. If a pack was passed over, its data are where a list has moved them, and only a row of a list that is not older brings what leads
+    /// there.
+    pub(super) fn may_show(&self) -> bool {
+        self.reached.passed <= self.reached.level.max(self.listed) || !holds(Rule::Defer)
+    }
+
+    /// Works off all rows.
+    pub(super) async fn work_off(&mut self) -> Result<(), WorkerError> {
+        let (mut waiting, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut after = self.reached.level;
+        loop {
+            let mut rows = VecDeque::from(self.engine.port.owed(after).await?);
+            if rows.is_empty() {
+                break;
+            }
+            while let Some(step) = next_step(&mut rows) {
+                let last = step.last().map_or(after, |row| row.index);
+                if step.iter().any(|row| row.is_list && !self.knows_list(row.index)) {
+                    // The next lease has this list. What was done so far is reported.
+                    return Ok(());
+                }
+                self.bring(&step, &mut seen).await?;
+                (after, self.reached.done) = (last, self.reached.done.max(last));
+                waiting.extend(step.into_iter().flat_map(|row| row.points));
+                if self.may_show() {
+                    self.show(std::mem::take(&mut waiting)).await?;
+                    self.reached.level = self.reached.done;
+                }
+                self.report().await?;
+            }
+        }
+        if !self.may_show() {
+            // The row of the list is worked off, or there was none for this store. By now it has all that was moved.
+            self.take_list().await?;
+        }
+        if self.may_show() {
+            self.show(waiting).await?;
+            // Nothing is owed up to the list either.
+            self.reached.done = self.reached.done.max(self.listed);
+            self.reached.level = self.reached.done;
+        }
+        Ok(())
+    }
+
+    fn knows_list(&self, counted: u64) -> bool {
+        self.list.as_ref().is_some_and(|list| list.at >= counted)
+    }
+
+    /// Brings everything of some rows but the manifests. `seen` are packs that are there for sure.
+    async fn bring(&mut self, rows: &[OwedRow], seen: &mut BTreeSet<PackId>) -> Result<(), WorkerError> {
+        if seen.len() > SEEN_MAX {
+            seen.clear();
+        }
+        let is_new = |row: &&OwedRow| row.index > self.reached.done;
+        let (mut packs, mut segments, mut last) = (Vec::new(), Vec::new(), None);
+        for row in rows.iter().filter(is_new) {
+            // ◆ Packs of points that were given up come, too: later points may have inherited from these.
+            if row.points.is_empty() && !row.is_list && !holds(Rule::Every) {
+                continue;
+            }
+            for part in &row.placed.parts {
+                packs.extend((0..part.packs).map(|seq| PackId::new(part.writer, seq)));
+                segments.extend((0..part.segments).map(|seq| names::index_segment(PackId::new(part.writer, seq))));
+                last = part
+                    .packs
+                    .checked_sub(1)
+                    .map(|seq| PackId::new(part.writer, seq))
+                    .or(last);
+            }
+            // ◆ No other row may name these: the sessions that put them need not have committed anything.
+            for run in row.placed.relies.iter().filter(|_| holds(Rule::Tell)) {
+                let relied = (0..run.count).map(|more| PackId::new(run.first.writer, run.first.seq + more));
+                packs.extend(relied.filter(|pack| !seen.contains(pack)));
+            }
+        }
+        for (pack, copied) in self.copy_packs(packs).await? {
+            if self.take_pack(pack, copied).await? {
+                seen.insert(pack);
+            }
+        }
+        // Without a segment, an index is made from footers.
+        self.copy_objects(segments).await?;
+        self.last = last.filter(|pack| seen.contains(pack)).or(self.last);
+        if rows.iter().any(|row| row.is_list) {
+            self.take_list().await?;
+        }
+        Ok(())
+    }
+
+    /// Copies packs, in any order.
+    pub(super) async fn copy_packs(
+        &self,
+        packs: impl IntoIterator<Item = PackId>,
+    ) -> Result<Vec<(PackId, Copy)>, WorkerError> {
+        let (sources, target) = (self.sources(), self.target());
+        let copies = packs.into_iter().map(|pack| {
+            let sources = &sources;
+            async move {
+                let copied = sources.pack(target, pack).await?;
+                if let Copy::Put(bytes) = copied {
+                    self.steering.progress.add_stored(bytes);
+                    self.steering.progress.add_done(bytes);
+                }
+                Ok::<_, WorkerError>((pack, copied))
+            }
+        });
+        let copies = stream::iter(copies.collect::<Vec<_>>()).buffer_unordered(PACKS);
+        copies.try_collect().await
+    }
+
+    /// Copies small objects, in any order. Returns how many no store has whole.
+    pub(super) async fn copy_objects(&self, names: Vec<String>) -> Result<usize, WorkerError> {
+        self.copy_from(&self.sources(), names).await
+    }
+
+    pub(super) async fn copy_from(&self, sources: &Sources<'_>, names: Vec<String>) -> Result<usize, WorkerError> {
+        let target = self.target();
+        let copies = names.iter().map(|name| sources.object(target, name, None));
+        let copies = stream::iter(copies.collect::<Vec<_>>()).buffer_unordered(OBJECTS);
+        let copied: Vec<Copy> = copies.try_collect().await?;
+        let lost = copied
+            .iter()
+            .filter(|copy| matches!(copy, Copy::Missing | Copy::Damaged));
+        Ok(lost.count())
+    }
+
+    /// Puts manifests of points whose packs are there.
+    pub(super) async fn show(&mut self, points: Vec<LoggedPoint>) -> Result<(), WorkerError> {
+        let mut whole = Vec::with_capacity(points.len());
+        for logged in points {
+            match !self.lacking.is_empty() && self.needs_lost(&logged).await? {
+                true => self.harmed.insert(logged.point),
+                false => whole.push(logged),
+            }
+        }
+        let (sources, target) = (self.sources(), self.target());
+        let puts = whole.iter().map(|logged| {
+            let (sources, name) = (&sources, names::point(logged.item, logged.point));
+            async move { sources.object(target, &name, Some(logged.manifest)).await }
+        });
+        let puts = stream::iter(puts.collect::<Vec<_>>()).buffered(OBJECTS);
+        let put: Vec<Copy> = puts.try_collect().await?;
+        for (logged, copied) in whole.iter().zip(put) {
+            if matches!(copied, Copy::Put(_) | Copy::There) {
+                // An earlier look may have missed something that is here by now.
+                self.harmed.brought(logged.point)?;
+            } else if self.engine.port.counts(logged.point).await? {
+                // It was not given up meanwhile.
+                tracing::error!(point = %logged.point, "no store has the manifest of this point whole");
+                self.harmed.insert(logged.point);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a point needs a pack that no store has whole, and that is not here.
+    async fn needs_lost(&self, logged: &LoggedPoint) -> Result<bool, WorkerError> {
+        let vault = &self.engine.vault;
+        let manifest = match read_logged(vault, logged.item, logged.point, &logged.manifest).await {
+            Ok(manifest) => manifest,
+            // Whoever puts it finds that, too.
+            Err(error) if error.is_lost() => return Ok(false),
+            Err(error) => return Err(error.into()),
+        };
+        match self.needed(vault).by(&manifest).await {
+            Ok(needed) => Ok(needed.iter().any(|pack| self.lacking.contains(pack))),
+            Err(error) if error.is_lost() => Ok(true),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Says which packs points need.
+    pub(super) fn needed(&self, vault: &Arc<Vault>) -> Needed {
+        Needed::new(Arc::clone(vault), &self.engine.spill)
+    }
+}
+
+/// Takes the next rows that are worked off together. The row of a list is the last of them.
+fn next_step(rows: &mut VecDeque<OwedRow>) -> Option<Vec<OwedRow>> {
+    let (mut step, mut packs) = (Vec::new(), 0);
+    while let Some(row) = rows.pop_front() {
+        let own = row.placed.parts.iter().map(|part| part.packs as usize);
+        packs += own.sum::<usize>();
+        let is_last = row.is_list || packs >= PACKS_A_STEP || step.len() + 1 >= ROWS;
+        step.push(row);
+        if is_last {
+            break;
+        }
+    }
+    (!step.is_empty()).then_some(step)
+}
+
+#[cfg(test)]
+mod tests {
+    use tresor_storage::backend::{PartPut, Placed};
+    use tresor_storage::ids::{ClusterId, PartId, Writer};
+    use tresor_vocabulary::ids::SessionId;
+
+    use super::*;
+
+    fn row(index: u64, packs: u32, is_list: bool) -> OwedRow {
+        let writer = Writer::new(ClusterId(7), SessionId(index), PartId(1));
+        let part = PartPut {
+            writer,
+            packs,
+            segments: 1,
+        };
+        OwedRow {
+            index,
+            points: Vec::new(),
+            placed: Placed {
+                parts: vec![part],
+                ..Placed::default()
+            },
+            is_list,
+        }
+    }
+
+    #[test]
+    fn steps_end_with_a_list_and_when_they_are_large() {
+        let mut rows: VecDeque<OwedRow> = (1..=70).map(|index| row(index, 1, index == 3)).collect();
+        rows.push_back(row(71, 400, false));
+        rows.push_back(row(72, 1, false));
+        let steps = std::iter::from_fn(|| next_step(&mut rows));
+        let steps: Vec<(usize, u64)> = steps.map(|step| (step.len(), step[step.len() - 1].index)).collect();
+        assert_eq!(steps, [(3, 3), (64, 67), (4, 71), (1, 72)]);
+    }
+}

@@ -1,0 +1,606 @@
+//! The third step: moves what points still need of packs that go. Several jobs may share it by packs.
+//!
+//! Restores of the newest points are to find what they need side by side. So pieces are copied in the order in which these restores read them.
+//!
+//! A chunk may also be in a good pack. Then nothing is copied, and that place is noted. ◆ Leaves and nodes are copied as they are: another copy of a leaf has
+//! other hints, which the marks did not see. If a piece cannot be read, its pack stays.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use tresor_storage::bounds::{FRAME_CHUNKS_PLAIN_MAX, FRAME_PLAIN_TARGET, GRAIN, PACK_TARGET};
+use tresor_storage::ids::{ChunkId, Location, PackId};
+use tresor_storage::index::Answer;
+use tresor_storage::pack::{Footer, PACK_ROOM, read_footer};
+use tresor_storage::recipe::NodeSink as _;
+use tresor_storage::seal::FrameKind;
+use tresor_storage::sweep::{Marked, Moved, PackNeeds, Paper, PaperWriter, plan_moves};
+use tresor_storage::vault::{PackWriter, VaultReader, check_chunk};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::counts::Counts;
+
+use super::{Before, SweepEngine, in_place, mark, names};
+use crate::backup::{Coding, KnownDamage, Refill, Steering, writer_of};
+use crate::cores::Cores;
+use crate::error::WorkerError;
+use crate::port::sweep::{ItemShare, SweepWork, Swept};
+
+/// Pieces that one part moves: each takes some 300 bytes of memory. Packs beyond that wait for the next cycle.
+const PIECES_MAX: usize = 1 << 18;
+/// Bytes that are read ahead, so that each frame is read once for all of its pieces among them.
+const WINDOW: usize = 16 << 20;
+/// Frames that are read at the same time.
+const READS: usize = 8;
+/// The data in memory: two packs, what was read ahead, and frames that are being read, each encrypted, compressed and open.
+const _: () = assert!(2 * PACK_ROOM + WINDOW + READS * 3 * FRAME_CHUNKS_PLAIN_MAX <= 128 << 20);
+/// Footers that are read at the same time.
+const FOOTERS: usize = 8;
+/// zstd level where nobody set one: what is moved stays for long, and nobody waits for it.
+const THOROUGH: i32 = 9;
+/// Cores that compress. Each of them needs 12 MB at that level.
+const CORES_MAX: usize = 8;
+/// Places in one paper: 24 bytes each.
+const PLACES_A_PAPER: usize = 1 << 17;
+
+pub(super) async fn run(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&Before>,
+    steering: &Steering,
+) -> Result<Swept, WorkerError> {
+    let names = names::of_papers(engine, work).await?;
+    let marked = mark::read(engine, work).await?;
+    let (moved, counts) = Box::pin(pieces(
+        engine,
+        work,
+        (before, &names.moved),
+        &marked,
+        work.share,
+        steering,
+    ))
+    .await?;
+    let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
+    put(&mut papers, &moved).await?;
+    papers.finish().await?;
+    Ok(Swept {
+        counts,
+        ..Swept::default()
+    })
+}
+
+/// Tells which pieces were moved where.
+pub(super) async fn put(papers: &mut PaperWriter<'_>, moved: &[Moved]) -> Result<(), WorkerError> {
+    let (mut some, mut places) = (Vec::new(), 0);
+    for one in moved {
+        // A pack without pieces has its name in the paper.
+        places += one.places().len() + 2;
+        some.push(one.clone());
+        if places >= PLACES_A_PAPER {
+            papers.put(&Paper::Moved(std::mem::take(&mut some))).await?;
+            places = 0;
+        }
+    }
+    if !some.is_empty() {
+        papers.put(&Paper::Moved(some)).await?;
+    }
+    Ok(())
+}
+
+/// Moves what is needed of this share of the packs that may go. Returns the packs of which nothing needed is left behind, with the new places.
+///
+/// `moved` are packs that have an object in `moved/` already. It cannot be changed any more, so if points need other pieces of such a pack, it stays.
+pub(super) async fn pieces(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    (before, moved): (Option<&Before>, &BTreeSet<PackId>),
+    marked: &Marked,
+    share: ItemShare,
+    steering: &Steering,
+) -> Result<(Vec<Moved>, Counts), WorkerError> {
+    let Some(before) = before.filter(|_| !work.dry && !work.urgent) else {
+        return Ok((Vec::new(), Counts::default()));
+    };
+    let chosen = in_place(|| choose(engine, work, (before, moved), marked, share))?;
+    if chosen.is_empty() {
+        return Ok((Vec::new(), Counts::default()));
+    }
+    let wanted = wanted(engine, chosen).await?;
+    let order = in_place(|| in_order(&wanted, marked))?;
+    let mut mover = Mover::new(engine, steering).await?;
+    let mut rest = order.as_slice();
+    while !rest.is_empty() {
+        let (next, later) = rest.split_at(read_ahead(rest));
+        mover.take(next).await?;
+        rest = later;
+    }
+    mover.finish(&wanted).await
+}
+
+/// What points that count need of the packs of a share that may go.
+fn choose(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    (before, moved): (&Before, &BTreeSet<PackId>),
+    marked: &Marked,
+    share: ItemShare,
+) -> Result<Vec<PackNeeds>, tresor_storage::Error> {
+    let id = engine.attempt(work);
+    let (list, open) = (&before.list, &work.open);
+    let packs = plan_moves(
+        id,
+        list,
+        before.counted,
+        open,
+        work.ripe,
+        marked.needs(),
+        work.moves_max,
+    )?;
+    let packs: BTreeSet<PackId> = packs.difference(moved).copied().collect();
+    let mut bytes = 0;
+    for needs in marked.needs() {
+        let (forgotten, needs) = needs?;
+        if forgotten == 0 && packs.contains(&needs.pack) {
+            bytes += needs.bytes();
+        }
+    }
+    let Some(share) = worth_it(share, bytes) else {
+        return Ok(Vec::new());
+    };
+    let packs: Vec<PackId> = packs.into_iter().collect();
+    let packs: BTreeSet<PackId> = share_of(&packs, share).iter().copied().collect();
+    let mut chosen = Vec::with_capacity(packs.len());
+    for needs in marked.needs() {
+        let (forgotten, needs) = needs?;
+        if forgotten == 0 && packs.contains(&needs.pack) {
+            chosen.push(needs);
+        }
+    }
+    Ok(chosen)
+}
+
+/// The share of a worker if so many bytes are to be moved. None: others do all of it.
+///
+/// Each worker fills a pack at least. Otherwise several workers would move small packs into as many small ones, and each cycle would move these again.
+fn worth_it(share: ItemShare, bytes: u64) -> Option<ItemShare> {
+    let packs = u32::try_from(bytes / PACK_TARGET as u64).unwrap_or(u32::MAX);
+    let parts = share.parts.min(packs).max(1);
+    (share.number < parts).then_some(ItemShare { parts, ..share })
+}
+
+/// One of several shares. Neighbours stay together, as a session wrote them.
+fn share_of<T>(all: &[T], share: ItemShare) -> &[T] {
+    let parts = share.parts.max(1) as usize;
+    let at = |number: usize| all.len() * number / parts;
+    let number = (share.number as usize).min(parts - 1);
+    &all[at(number)..at(number + 1)]
+}
+
+/// A piece that is to be moved.
+#[derive(Debug, Clone, Copy)]
+struct Piece {
+    at: Location,
+    id: ChunkId,
+    is_recipe: bool,
+    /// Bytes of plaintext.
+    length: usize,
+}
+
+/// By the old place: pack, frame, and place in the frame.
+type Wanted = BTreeMap<Location, Piece>;
+
+/// The pieces of packs as their footers name them. Packs with unreadable footers are left out, and those that are too much for one part.
+async fn wanted(engine: &SweepEngine, chosen: Vec<PackNeeds>) -> Result<Wanted, WorkerError> {
+    let vault = &engine.vault;
+    let reads = chosen.into_iter().map(|needs| async move {
+        let read = read_footer(vault.backend.as_ref(), &vault.keyring, vault.id, needs.pack, None).await;
+        (needs, read)
+    });
+    let mut reads = Box::pin(stream::iter(reads).buffered(FOOTERS));
+    let mut wanted = Wanted::new();
+    while let Some((needs, read)) = reads.next().await {
+        let pieces = match read {
+            Ok((_, footer, _)) => pieces_of(&needs, &footer),
+            Err(error) if error.is_lost() => {
+                tracing::warn!(pack = %needs.pack, error = chain(&error), "cannot move what is needed of a pack");
+                None
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let pieces = pieces.unwrap_or_default();
+        if wanted.len() + pieces.len() > PIECES_MAX {
+            break;
+        }
+        wanted.extend(pieces.into_iter().map(|piece| (piece.at, piece)));
+    }
+    Ok(wanted)
+}
+
+/// What is needed of a pack, if its footer has all of it.
+fn pieces_of(needs: &PackNeeds, footer: &Footer) -> Option<Vec<Piece>> {
+    let mut pieces = Vec::new();
+    for (offset, needed) in &needs.frames {
+        let frame = footer.frames.binary_search_by_key(offset, |frame| frame.offset).ok()?;
+        let frame = &footer.frames[frame];
+        let is_recipe = frame.kind == FrameKind::Recipe;
+        if (frame.length, is_recipe) != (needed.length, needed.is_recipe) {
+            return None;
+        }
+        let unit = if is_recipe { 1 } else { GRAIN as usize };
+        let (mut place, mut covered) = (0, 0);
+        for (length, id) in &frame.pieces {
+            let end = place + length;
+            let marks = needed.places.ranges();
+            let marks = marks.map(|(first, last)| last.min(end).saturating_sub(first.max(place)));
+            let marked: u32 = marks.sum();
+            if marked > 0 {
+                covered += u64::from(marked);
+                pieces.push(Piece {
+                    at: Location {
+                        pack: needs.pack,
+                        frame_offset: *offset,
+                        frame_length: frame.length,
+                        place,
+                    },
+                    id: *id,
+                    is_recipe,
+                    length: *length as usize * unit,
+                });
+            }
+            place = end;
+        }
+        if covered != needed.places.count() {
+            return None;
+        }
+    }
+    Some(pieces)
+}
+
+/// The pieces in the order in which restores of the newest points read them, and then all others by their places.
+fn in_order(wanted: &Wanted, marked: &Marked) -> Result<Vec<Piece>, tresor_storage::Error> {
+    let mut order = Vec::with_capacity(wanted.len());
+    let mut met = BTreeSet::new();
+    for at in marked.order() {
+        let at = at?;
+        if let Some(piece) = wanted.get(&at)
+            && met.insert(at)
+        {
+            order.push(*piece);
+        }
+    }
+    order.extend(wanted.values().filter(|piece| !met.contains(&piece.at)));
+    Ok(order)
+}
+
+/// How many of the next pieces are read ahead: one at least.
+fn read_ahead(pieces: &[Piece]) -> usize {
+    let mut bytes = 0;
+    let fits = |piece: &&Piece| {
+        bytes += piece.length;
+        bytes <= WINDOW
+    };
+    pieces.iter().take_while(fits).count().max(1)
+}
+
+/// What was read of pieces, by their old places. None: it cannot be read.
+type Read = BTreeMap<Location, Option<Bytes>>;
+
+/// Copies pieces into new packs.
+struct Mover<'a> {
+    engine: &'a SweepEngine,
+    steering: &'a Steering,
+    reader: VaultReader,
+    damage: KnownDamage,
+    packs: PackWriter,
+    /// The frame that is being filled, and the old places of its chunks with those in the frame.
+    frame: Refill,
+    chunks: Vec<(Location, u32)>,
+    /// Full frames that are compressed, with the same of their chunks.
+    coding: VecDeque<(Coding, Vec<(Location, u32)>)>,
+    cores: Cores,
+    /// Leaves and nodes that go into the next frame, and their old places.
+    nodes: Vec<(ChunkId, Vec<u8>)>,
+    nodes_at: Vec<Location>,
+    nodes_bytes: usize,
+    /// Where pieces are now.
+    moved: BTreeMap<PackId, Moved>,
+    counts: Counts,
+}
+
+impl<'a> Mover<'a> {
+    async fn new(engine: &'a SweepEngine, steering: &'a Steering) -> Result<Self, WorkerError> {
+        let (vault, index) = (&engine.vault, &engine.index);
+        let writer = writer_of(engine.session);
+        Ok(Self {
+            engine,
+            steering,
+            reader: VaultReader::new(Arc::clone(vault), Some(Arc::clone(index))),
+            damage: KnownDamage::gather(index.as_ref(), &engine.damage).await,
+            packs: PackWriter::new(Arc::clone(vault), Arc::clone(index), engine.session, writer).one_by_one(),
+            frame: Refill::new(engine.effort.compression_level.unwrap_or(THOROUGH)),
+            chunks: Vec::new(),
+            coding: VecDeque::new(),
+            cores: Cores::new(engine.effort.cores.min(CORES_MAX))?,
+            nodes: Vec::new(),
+            nodes_at: Vec::new(),
+            nodes_bytes: 0,
+            moved: BTreeMap::new(),
+            counts: Counts::default(),
+        })
+    }
+
+    fn note(&mut self, old: Location, new: Location) {
+        let moved = self.moved.entry(old.pack).or_insert_with(|| Moved::new(old.pack));
+        moved.insert(old, new);
+    }
+
+    async fn take(&mut self, pieces: &[Piece]) -> Result<(), WorkerError> {
+        let found = self.look_up(pieces).await;
+        let rest: Vec<Piece> = pieces
+            .iter()
+            .filter(|piece| !found.contains_key(&piece.at))
+            .copied()
+            .collect();
+        for (old, new) in found {
+            self.note(old, new);
+            self.counts.chunks_known += 1;
+        }
+        let mut read = self.read(&rest).await?;
+        for piece in rest {
+            match read.remove(&piece.at).flatten() {
+                Some(data) if piece.is_recipe => self.add_node(&piece, &data).await?,
+                Some(data) => self.add_chunk(&piece, &data).await?,
+                // Its pack stays as it is.
+                None => tracing::warn!(pack = %piece.at.pack, id = %piece.id, "cannot move a piece that points need"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Chunks that are in good packs, too.
+    async fn look_up(&mut self, pieces: &[Piece]) -> BTreeMap<Location, Location> {
+        let chunks: Vec<&Piece> = pieces.iter().filter(|piece| !piece.is_recipe).collect();
+        let ids: Vec<ChunkId> = chunks.iter().map(|piece| piece.id).collect();
+        self.counts.lookups += ids.len() as u64;
+        let answers = match self.engine.index.lookup(self.engine.session, &ids).await {
+            Ok(answers) => answers,
+            Err(error) => {
+                tracing::warn!(%error, "the index does not answer; copying all chunks");
+                Vec::new()
+            }
+        };
+        let mut found = BTreeMap::new();
+        for (piece, answer) in chunks.into_iter().zip(answers) {
+            if let Answer::Known(at) = answer
+                && at.pack != piece.at.pack
+                && !self.damage.harms(at)
+            {
+                found.insert(piece.at, at);
+            }
+        }
+        found
+    }
+
+    /// Reads pieces, each frame once.
+    async fn read(&self, pieces: &[Piece]) -> Result<Read, WorkerError> {
+        let mut frames: BTreeMap<(PackId, u32), Vec<Piece>> = BTreeMap::new();
+        for piece in pieces {
+            let frame = (piece.at.pack, piece.at.frame_offset);
+            frames.entry(frame).or_default().push(*piece);
+        }
+        let reads: Vec<_> = frames.into_values().map(|pieces| self.read_frame(pieces)).collect();
+        let mut reads = Box::pin(stream::iter(reads).buffer_unordered(READS));
+        let mut all = Read::new();
+        while let Some(read) = reads.next().await {
+            all.extend(read?);
+        }
+        Ok(all)
+    }
+
+    /// Reads pieces of one frame. What is returned are copies, so that the frame does not stay in memory.
+    async fn read_frame(&self, pieces: Vec<Piece>) -> Result<Vec<(Location, Option<Bytes>)>, WorkerError> {
+        let mut read = Vec::with_capacity(pieces.len());
+        for piece in pieces {
+            let data = match self.read_piece(&piece).await {
+                // Another copy of a chunk is as good.
+                Err(error) if error.is_lost() && !piece.is_recipe => self.reader.chunk(piece.id, piece.at).await,
+                read => read,
+            };
+            let data = match data {
+                Ok(data) => Some(Bytes::copy_from_slice(&data)),
+                Err(error) if error.is_lost() => None,
+                Err(error) => return Err(error.into()),
+            };
+            read.push((piece.at, data));
+        }
+        Ok(read)
+    }
+
+    async fn read_piece(&self, piece: &Piece) -> Result<Bytes, tresor_storage::Error> {
+        let kind = match piece.is_recipe {
+            true => FrameKind::Recipe,
+            false => FrameKind::Data,
+        };
+        let data = self.reader.frame(kind, piece.at).await?.at(piece.at.place)?;
+        if !piece.is_recipe {
+            check_chunk(&self.engine.vault, piece.id, &data)?;
+        }
+        Ok(data)
+    }
+
+    async fn add_chunk(&mut self, piece: &Piece, data: &[u8]) -> Result<(), WorkerError> {
+        if !self.frame.fits(data.len()) {
+            self.place_chunks().await?;
+        }
+        self.chunks.push((piece.at, self.frame.add(piece.id, data)));
+        self.count(data.len());
+        Ok(())
+    }
+
+    async fn add_node(&mut self, piece: &Piece, data: &[u8]) -> Result<(), WorkerError> {
+        if self.nodes_bytes + data.len() > FRAME_PLAIN_TARGET {
+            self.place_nodes().await?;
+        }
+        self.nodes.push((piece.id, data.to_vec()));
+        self.nodes_at.push(piece.at);
+        self.nodes_bytes += data.len();
+        self.count(data.len());
+        Ok(())
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.counts.bytes_read += bytes as u64;
+        self.steering.progress.add_read(bytes as u64);
+    }
+
+    async fn place_chunks(&mut self) -> Result<(), WorkerError> {
+        if let Some(coding) = self.frame.code(&self.cores) {
+            self.coding.push_back((coding, std::mem::take(&mut self.chunks)));
+        }
+        if self.coding.len() > self.cores.count() {
+            self.place_first().await?;
+        }
+        Ok(())
+    }
+
+    /// Puts the first of the frames that are compressed into a pack. Returns whether there was one.
+    async fn place_first(&mut self) -> Result<bool, WorkerError> {
+        let Some((coding, chunks)) = self.coding.pop_front() else {
+            return Ok(false);
+        };
+        let placed = coding.place(&mut self.packs).await?;
+        // Nobody waits for these ids here, and they would pile up.
+        drop(self.packs.take_settled().await?);
+        self.steering.progress.add_stored(u64::from(placed.length));
+        for (old, place) in chunks {
+            self.note(old, placed.at(place));
+        }
+        Ok(true)
+    }
+
+    async fn place_nodes(&mut self) -> Result<(), WorkerError> {
+        if self.nodes.is_empty() {
+            return Ok(());
+        }
+        self.nodes_bytes = 0;
+        let (nodes, old) = (std::mem::take(&mut self.nodes), std::mem::take(&mut self.nodes_at));
+        let new = self.packs.place_nodes(&nodes).await?;
+        for (old, new) in old.into_iter().zip(new) {
+            self.note(old, new);
+        }
+        Ok(())
+    }
+
+    /// Makes everything durable. ◆ Returns only packs of which each wanted piece has a new place.
+    async fn finish(mut self, wanted: &Wanted) -> Result<(Vec<Moved>, Counts), WorkerError> {
+        self.place_chunks().await?;
+        while self.place_first().await? {}
+        self.place_nodes().await?;
+        let written = self.packs.finish().await?;
+        let mut moved = self.moved;
+        for piece in wanted.values() {
+            let is_there = moved
+                .get(&piece.at.pack)
+                .is_some_and(|moved| moved.get(piece.at).is_some());
+            if !is_there {
+                moved.remove(&piece.at.pack);
+            }
+        }
+        let counts = Counts {
+            bytes_stored: written.bytes,
+            packs: written.packs,
+            ..self.counts
+        };
+        Ok((moved.into_values().collect(), counts))
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use proptest::prelude::*;
+    use tresor_storage::ids::{ClusterId, PartId, Writer};
+    use tresor_storage::pack::FooterFrame;
+    use tresor_vocabulary::ids::SessionId;
+
+    use super::*;
+
+    const PACK: PackId = PackId::new(Writer::new(ClusterId(7), SessionId(50), PartId(1)), 3);
+
+    fn at(frame_length: u32, place: u32) -> Location {
+        Location {
+            pack: PACK,
+            frame_offset: 96,
+            frame_length,
+            place,
+        }
+    }
+
+    fn footer(pieces: &[u32]) -> Footer {
+        let pieces = pieces.iter().zip(0..).map(|(length, id)| (*length, ChunkId([id; 32])));
+        Footer {
+            frames: vec![FooterFrame {
+                kind: FrameKind::Data,
+                offset: 96,
+                length: 500,
+                plain_length: 900,
+                pieces: pieces.collect(),
+            }],
+        }
+    }
+
+    fn needs(length: u32, marks: &[(u32, u32)]) -> PackNeeds {
+        let mut needs = PackNeeds::new(PACK);
+        for (place, places) in marks {
+            needs.add(at(length, *place), false, *places).unwrap();
+        }
+        needs
+    }
+
+    #[test]
+    fn the_footer_tells_which_pieces_the_marks_mean() {
+        let footer = footer(&[4, 2, 8]);
+        let pieces = pieces_of(&needs(500, &[(0, 4), (6, 8)]), &footer).unwrap();
+        let pieces: Vec<_> = pieces.iter().map(|piece| (piece.at.place, piece.length)).collect();
+        assert_eq!(pieces, [(0, 4 * 4096), (6, 8 * 4096)]);
+        assert!(pieces_of(&needs(499, &[(0, 4)]), &footer).is_none(), "another frame");
+        assert!(
+            pieces_of(&needs(500, &[(6, 9)]), &footer).is_none(),
+            "nothing is known of the end"
+        );
+    }
+
+    #[test]
+    fn only_so_many_workers_move_as_there_are_packs_to_fill() {
+        let full = PACK_TARGET as u64;
+        for (bytes, workers) in [(0, 1), (full / 2, 1), (full, 1), (3 * full, 3), (100 * full, 4)] {
+            let shares = (0..4).map(|number| worth_it(ItemShare { number, parts: 4 }, bytes));
+            let shares: Vec<ItemShare> = shares.flatten().collect();
+            assert_eq!(shares.len(), workers, "{bytes}");
+            assert!(shares.iter().all(|share| share.parts as usize == workers));
+        }
+        assert!(worth_it(ItemShare::default(), 0).is_some(), "it is alone");
+    }
+
+    #[test]
+    fn as_much_is_read_ahead_as_fits_and_one_piece_at_least() {
+        let piece = |length| Piece {
+            at: at(500, 0),
+            id: ChunkId([0; 32]),
+            is_recipe: false,
+            length,
+        };
+        assert_eq!(read_ahead(&[piece(WINDOW + 1), piece(1)]), 1);
+        assert_eq!(read_ahead(&[piece(WINDOW - 1), piece(1), piece(1)]), 2);
+    }
+
+    proptest! {
+        #[test]
+        fn shares_are_all_and_nothing_is_in_two(count in 0..200usize, parts in 0..9u32) {
+            let all: Vec<usize> = (0..count).collect();
+            let shares = (0..parts.max(1)).flat_map(|number| share_of(&all, ItemShare { number, parts }).to_vec());
+            prop_assert_eq!(shares.collect::<Vec<_>>(), all);
+        }
+    }
+}

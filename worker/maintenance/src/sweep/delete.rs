@@ -1,0 +1,177 @@
+//! The last step: deletes what the list calls gone. A worker may stop anywhere in it, and another one does all of it again.
+//!
+//! ◆ The order protects what is needed, whoever holds the vault:
+//! 1. An object in `moved/` for each pack of which something was moved. The pack itself goes only after this was read back.
+//! 2. The catalogue that names the list, and then a look at the claims. So a cluster that takes the vault over either finds this list, or stops us here.
+//! 3. Manifests of points that were given up, so that nobody finds a point without its data.
+//! 4. Packs, and then what only served them.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::{StreamExt as _, stream};
+use tresor_proto::damage::Damage;
+use tresor_storage::ids::Writer;
+use tresor_storage::index::checkpoint::prune;
+use tresor_storage::index::slot::GROUPS;
+use tresor_storage::sweep::{List, Standing, read_names};
+use tresor_storage::vault::{Vault, names};
+use tresor_vocabulary::ids::PointId;
+
+use super::deleting::{
+    BATCH, IN_FLIGHT, Leading, Place, delete_all, delete_packs, gone, lead_on, objects, outdated, segments,
+    still_needed,
+};
+use super::{Before, LOOKS, SweepEngine, SweepError};
+use crate::backup::writer_of;
+use crate::control::lists::read_or_before;
+use crate::control::{ControlError, manifests};
+use crate::damage::by_pack;
+use crate::error::WorkerError;
+use crate::port::LoggedPoint;
+use crate::port::sweep::{Freed, ItemShare, SweepWork, Swept};
+
+/// The store in which the cycle deletes.
+pub(super) struct Main<'a> {
+    engine: &'a SweepEngine,
+    here: Arc<Vault>,
+}
+
+#[async_trait]
+impl Place for Main<'_> {
+    fn here(&self) -> &Vault {
+        &self.here
+    }
+
+    async fn check_claim(&self) -> Result<(), ControlError> {
+        self.engine.check_claim().await
+    }
+}
+
+impl<'a> Main<'a> {
+    /// ◆ In other stores the copy jobs delete, as soon as they have what was moved.
+    pub(super) fn of(engine: &'a SweepEngine) -> Self {
+        let here = Vault::in_main(&engine.vault);
+        Self { engine, here }
+    }
+}
+
+pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<Swept, WorkerError> {
+    let id = engine.list.map(|list| list.id);
+    let id = id.ok_or_else(|| SweepError::Lacks(String::from("its list of packs")))?;
+    // If it is damaged, the list before it says what goes. The next cycle goes by that one, too, and lets the rest go.
+    let list = read_or_before(&engine.vault, id).await?;
+    if list.id != id {
+        // ◆ A later read may succeed. Then its packs would count as gone, though nothing leads on to what was moved out of them. So nobody may read it any more.
+        engine.check_claim().await?;
+        let kept = objects(engine.vault.backend.as_ref(), &[names::list(id)]).await?;
+        if !kept.is_empty() {
+            return Err(SweepError::Undeletable.into());
+        }
+    }
+    let main = Main::of(engine);
+    let names = read_names(&main.here).await?;
+    let mut gone = gone(&list, &names);
+
+    let leading = Leading {
+        papers: &engine.vault,
+        writer: writer_of(engine.session),
+    };
+    let unneeded = lead_on(&main.here, &leading, &list, (&names, &gone)).await?;
+    engine.port.put_catalogue(id).await?;
+    let points = give_up(&main, &list).await?;
+    let needed = still_needed(&main.here, &engine.damage, gone.keys().copied()).await?;
+    gone.retain(|pack, _| !needed.contains(pack));
+    let mut kept = delete_packs(&main, &gone).await?;
+    kept.extend(needed);
+
+    let mut rest = segments(&list, &names, &kept);
+    rest.extend(unneeded.intersection(&names.moved).map(|pack| names::moved(*pack)));
+    let marks = work.papers.iter().map(|paper| engine.other(paper)).collect();
+    rest.extend(outdated(&main, &list, marks).await?);
+    delete_all(&main, &rest).await?;
+
+    let freed = gone.iter().filter(|(pack, _)| !kept.contains(*pack));
+    let (packs, bytes) = freed.fold((0, 0), |(packs, bytes), (_, length)| {
+        (packs + 1, bytes + u64::from(*length))
+    });
+    let is_harmless = |pack| list.standing(pack) == Standing::Gone && !kept.contains(&pack);
+    let damage: Damage = by_pack(&engine.damage)
+        .filter(|(pack, _)| is_harmless(*pack))
+        .map(|(_, span)| span)
+        .collect();
+    Ok(Swept {
+        freed: Some(Freed {
+            packs,
+            bytes,
+            points,
+            damage,
+        }),
+        ..Swept::default()
+    })
+}
+
+/// On a full store: deletes what the list before lets go and is still there, and old checkpoints of slots.
+///
+/// The cycle before has ended. So all objects in `moved/` are there, and the catalogue names its list.
+pub(super) async fn make_room(engine: &SweepEngine, before: Option<&Before>) -> Result<(), WorkerError> {
+    let main = Main::of(engine);
+    if let Some(before) = before {
+        let names = read_names(&main.here).await?;
+        let mut gone = gone(&before.list, &names);
+        let needed = still_needed(&main.here, &engine.damage, gone.keys().copied()).await?;
+        gone.retain(|pack, _| !needed.contains(pack));
+        delete_packs(&main, &gone).await?;
+    }
+    engine.check_claim().await?;
+    for group in 0..GROUPS {
+        prune(&main.here, group, engine.claim.cluster).await?;
+    }
+    Ok(())
+}
+
+/// Deletes manifests of points that the log gave up, and tells the log. Returns how many.
+///
+/// ◆ Whoever takes the vault over goes by this list. It hides a point only if the marks missed it and its session had ended at Begin. So all others keep their
+/// manifests until a later list has let their data go.
+async fn give_up(main: &Main<'_>, list: &List) -> Result<u64, WorkerError> {
+    let (engine, here) = (main.engine, &main.here);
+    let mut count = 0;
+    for number in 0..LOOKS {
+        let share = ItemShare { number, parts: LOOKS };
+        let points = engine.port.points(share).await?.into_iter();
+        let given_up = points.filter(|logged| logged.given_up.is_some() && !list.points.contains(&logged.point));
+        let given_up: Vec<LoggedPoint> = given_up.collect();
+        let reads = given_up.into_iter().map(|logged| read_writer(here, logged));
+        let mut reads = Box::pin(stream::iter(reads).buffered(IN_FLIGHT));
+        let mut over: Vec<(PointId, String)> = Vec::new();
+        while let Some(read) = reads.next().await {
+            let (point, name, writer) = read?;
+            if writer.is_none_or(|writer| !list.counts(point, writer)) {
+                over.push((point, name));
+            }
+        }
+        for some in over.chunks(BATCH) {
+            let names: Vec<String> = some.iter().map(|(_, name)| name.clone()).collect();
+            engine.check_claim().await?;
+            let kept = objects(here.backend.as_ref(), &names).await?;
+            let deleted = some.iter().filter(|(_, name)| !kept.contains(name));
+            let deleted: Vec<PointId> = deleted.map(|(point, _)| *point).collect();
+            if !deleted.is_empty() {
+                engine.port.dropped(&deleted).await?;
+            }
+            count += deleted.len() as u64;
+        }
+    }
+    Ok(count)
+}
+
+/// Who wrote a point. None: its manifest is gone, or nobody can read it and find the point.
+async fn read_writer(vault: &Vault, logged: LoggedPoint) -> Result<(PointId, String, Option<Writer>), WorkerError> {
+    let name = names::point(logged.item, logged.point);
+    match manifests::read(vault, &name).await {
+        Ok((manifest, _)) => Ok((logged.point, name, Some(manifest.writer))),
+        Err(error) if error.is_lost() => Ok((logged.point, name, None)),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,151 @@
+//! Deletes unneeded packs without any put, for a store that is too full to take a list.
+//!
+//! A list hides packs from backups before they go. Here the log does that:
+//! 1. Marks find the packs that no point needs, of sessions that had ended at Begin.
+//! 2. ◆ The log notes these packs as damaged. Later backups rely on none of them, and it refuses the commit of every earlier one.
+//! 3. ◆ The points are marked again, because one may have been committed between the first two steps. What it needs stays.
+//! 4. The manifests of points that were given up go, and then the packs. The claims are read before each batch.
+//!
+//! The next list hides these packs, because it lacks them. When it counts, the log forgets the note.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tresor_proto::damage::Damage;
+use tresor_storage::backend::{Backend, BackendError, delete_if_allowed};
+use tresor_storage::ids::PackId;
+use tresor_storage::sweep::{Names, Standing, read_names};
+use tresor_storage::vault::names;
+use tresor_vocabulary::ids::{hex, random_bytes};
+
+use super::delete::Main;
+use super::deleting::{Place as _, delete_all, delete_packs, still_needed};
+use super::{Before, LOOKS, SweepEngine, SweepError, in_place, mark};
+use crate::control::ControlError;
+use crate::damage::{is_in, of_packs};
+use crate::error::WorkerError;
+use crate::port::sweep::{ItemShare, SweepStep, SweepWork};
+
+/// Packs of one round, the largest first. The log keeps 1024 damaged places exactly, and would join more.
+const PACKS_MAX: usize = 500;
+/// How often, and how long, to wait until the store takes objects again. MinIO counts the use of a quota in the background.
+const ROOM_TRIES: u32 = 45;
+const ROOM_PAUSE: Duration = Duration::from_secs(2);
+
+/// The log, as an eviction needs it.
+#[async_trait]
+pub trait Evictor: Sync {
+    /// Returns when no backup can rely on these packs any more.
+    async fn fence(&self, packs: &Damage) -> Result<(), ControlError>;
+
+    /// Counts freed bytes.
+    async fn freed(&self, bytes: u64);
+}
+
+/// Deletes what no point needs, except for `spared`, and waits until the store takes objects again. Returns whether the log has fenced any pack.
+/// An earlier attempt may have ended after it had `fenced` some.
+///
+/// # Errors
+/// [`SweepError::StillFull`]; others by cause.
+pub async fn evict(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    (spared, fenced): (&BTreeSet<PackId>, &Damage),
+    log: &dyn Evictor,
+) -> Result<bool, WorkerError> {
+    let work = &SweepWork {
+        urgent: true,
+        ..work.clone()
+    };
+    let before = engine.list_before(work).await?;
+    // ◆ Manifests that the log does not know become points first.
+    if super::names::read(engine, work, before.as_ref()).await?.is_none() {
+        return Ok(true);
+    }
+    let main = Main::of(engine);
+    let names = read_names(main.here()).await?;
+    let candidates = names.packs.iter().filter(|(pack, _)| {
+        let is_damaged = is_in(&engine.damage, *pack) && !is_in(fenced, *pack);
+        !spared.contains(pack) && !is_damaged && may_evict(engine, work, before.as_ref(), *pack)
+    });
+    // The list of the last step is that of this cycle. Nothing leads on from its gone packs yet, so hints into them still count.
+    let before = before.as_ref().filter(|_| work.step != SweepStep::Delete);
+    let mut largest = Vec::from_iter(unneeded(engine, work, before, &names, candidates.collect()).await?);
+    largest.sort_by_key(|(_, length)| std::cmp::Reverse(*length));
+    largest.truncate(PACKS_MAX);
+    if largest.is_empty() {
+        return Ok(false);
+    }
+    log.fence(&of_packs(largest.iter().map(|(pack, _)| *pack))).await?;
+    let mut packs = unneeded(engine, work, before, &names, largest.into_iter().collect()).await?;
+    let needed = still_needed(main.here(), &engine.damage, packs.keys().copied()).await?;
+    packs.retain(|pack, _| !needed.contains(pack));
+
+    for number in 0..LOOKS {
+        let points = engine.port.points(ItemShare { number, parts: LOOKS }).await?;
+        let given_up = points.iter().filter(|logged| logged.given_up.is_some());
+        let manifests: Vec<String> = given_up.map(|logged| names::point(logged.item, logged.point)).collect();
+        delete_all(&main, &manifests).await?;
+    }
+    let kept = delete_packs(&main, &packs).await?;
+    let deleted = packs.iter().filter(|(pack, _)| !kept.contains(pack));
+    let bytes = deleted.map(|(_, length)| u64::from(*length)).sum();
+    log.freed(bytes).await;
+    tracing::info!(
+        bytes,
+        "the store is full, so unneeded packs were deleted without a list"
+    );
+    match wait_for_room(main.here().backend.as_ref()).await {
+        true => Ok(true),
+        false => Err(SweepError::StillFull(bytes).into()),
+    }
+}
+
+/// Whether a pack may go if no point needs it. Unless somebody asked for the space now, people had their time to stop the deletion.
+fn may_evict(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>, pack: PackId) -> bool {
+    let (cluster, session) = (engine.claim.cluster, pack.writer.session);
+    let is_open = session.0 >= work.begin || work.open.contains(&session);
+    let is_young = work.young != 0 && session.0 >= work.young;
+    let struck = before.and_then(|before| before.list.struck_at(pack, before.counted, cluster));
+    let is_gone = before.is_some_and(|before| before.list.standing(pack) == Standing::Gone);
+    let is_ripe = work.ripe == u64::MAX || is_gone || struck.is_some_and(|at| at <= work.ripe);
+    is_ripe && (pack.writer.cluster != cluster || !is_open && !is_young)
+}
+
+/// Those of some packs that no point needs now.
+async fn unneeded(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&Before>,
+    names: &Names,
+    mut packs: BTreeMap<PackId, u32>,
+) -> Result<BTreeMap<PackId, u32>, WorkerError> {
+    let marked = mark::all(engine, work, before, names.moved.clone()).await?;
+    in_place(|| {
+        for needs in marked.needs() {
+            // Other layers say what only forgotten points needed.
+            if let (0, needs) = needs? {
+                packs.remove(&needs.pack);
+            }
+        }
+        Ok(packs)
+    })
+}
+
+/// Returns false if the store still refuses a small object for lack of space. The next step meets any other error itself.
+async fn wait_for_room(store: &dyn Backend) -> bool {
+    let name = format!("probe/{}", hex(&random_bytes::<16>()));
+    for _ in 0..ROOM_TRIES {
+        if !matches!(
+            store.create(&name, &[Bytes::from_static(b"room")]).await,
+            Err(BackendError::Full(..))
+        ) {
+            let _ = delete_if_allowed(store, &name).await;
+            return true;
+        }
+        tokio::time::sleep(ROOM_PAUSE).await;
+    }
+    false
+}

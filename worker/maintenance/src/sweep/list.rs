@@ -1,0 +1,207 @@
+//! The fourth step: says in a list which packs are good, struck or gone. One job may do this and all steps before.
+
+use std::collections::BTreeSet;
+
+use futures::TryStreamExt as _;
+use tresor_storage::Error;
+use tresor_storage::ids::PackId;
+use tresor_storage::sweep::{
+    Marked, Moved, Names, Paper, PaperWriter, PlanInput, Planned, plan_list, put_list, read_papers,
+};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::SessionId;
+
+use super::{Before, SweepEngine, copy, in_place, mark, names};
+use crate::backup::Steering;
+use crate::damage::is_in;
+use crate::error::WorkerError;
+use crate::port::sweep::{ItemShare, ListSaid, PaperOf, SweepStep, SweepWork, Swept};
+
+/// What the steps before found out.
+struct Found {
+    names: Names,
+    marked: Marked,
+    /// Packs of which all that points need was moved.
+    moved: BTreeSet<PackId>,
+    /// Attempts whose papers say where it is.
+    moves: BTreeSet<SessionId>,
+}
+
+/// Does all steps in one job. Their papers stay in memory, but for moves, which whoever deletes needs.
+pub(super) async fn alone(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&Before>,
+    steering: &Steering,
+) -> Result<Swept, WorkerError> {
+    let Some(names) = names::read(engine, work, before).await? else {
+        return Ok(Swept::default());
+    };
+    let marked = match reuses_marks(engine, work) {
+        true => mark::read(engine, work).await?,
+        false => mark::all(engine, work, before, names.moved.clone()).await?,
+    };
+    let known = (before, &names.moved);
+    let moving = Box::pin(copy::pieces(
+        engine,
+        work,
+        known,
+        &marked,
+        ItemShare::default(),
+        steering,
+    ))
+    .await;
+    let mut work = work.clone();
+    let (moved, counts) = match moving {
+        // What goes without a move makes room for the moves of the next cycle.
+        Err(error) if error.kind() == Kind::Full => {
+            let error = chain(&error);
+            tracing::warn!(
+                error,
+                "the store has no room for what points need of packs that go, so these stay for now"
+            );
+            work.urgent = true;
+            (Vec::new(), Counts::default())
+        }
+        moving => moving?,
+    };
+    let found = Found {
+        names,
+        marked,
+        moved: moved.iter().map(|moved| moved.pack).collect(),
+        moves: BTreeSet::new(),
+    };
+    let mut list = make(engine, &work, before, found, moved).await?;
+    count_moved(&mut list, counts.bytes_stored);
+    Ok(Swept {
+        counts,
+        list: Some(list),
+        freed: None,
+    })
+}
+
+/// Makes the list from what other jobs put.
+pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> Result<Swept, WorkerError> {
+    let moves = engine.attempts_at(work, |paper| paper.step == SweepStep::Move && paper.begin == work.begin);
+    let mut moved = BTreeSet::new();
+    for attempt in &moves {
+        let mut papers = read_papers(&engine.vault, *attempt);
+        while let Some(paper) = papers.try_next().await? {
+            if let Paper::Moved(some) = paper {
+                moved.extend(some.into_iter().map(|moved| moved.pack));
+            }
+        }
+    }
+    let found = Found {
+        names: names::of_papers(engine, work).await?,
+        marked: mark::read(engine, work).await?,
+        moved,
+        moves: moves.into_iter().map(|attempt| attempt.session).collect(),
+    };
+    let mut list = make(engine, work, before, found, Vec::new()).await?;
+    let bytes_moved = list.bytes_moved;
+    count_moved(&mut list, bytes_moved);
+    Ok(Swept {
+        list: Some(list),
+        ..Swept::default()
+    })
+}
+
+/// Adds what this cycle has put: its packs came after the names were read. Without this, a small vault would seem to need nothing.
+fn count_moved(said: &mut ListSaid, bytes: u64) {
+    said.numbers.stored += bytes;
+    said.numbers.needed += bytes;
+}
+
+/// Whether an earlier cycle made the marks.
+fn reuses_marks(engine: &SweepEngine, work: &SweepWork) -> bool {
+    let is_earlier = |paper: &PaperOf| paper.begin != work.begin;
+    !engine.attempts_at(work, is_earlier).is_empty()
+}
+
+/// Makes the list and puts it. `moved` is what this attempt has moved itself.
+async fn make(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&Before>,
+    found: Found,
+    moved: Vec<Moved>,
+) -> Result<ListSaid, WorkerError> {
+    let (planned, bytes_moved) = in_place(|| plan(engine, work, before, &found))?;
+    let (mut list, numbers) = planned.checked(&engine.vault).await?;
+    let mut said = ListSaid {
+        numbers,
+        bytes_moved,
+        has_marks: false,
+    };
+    if work.dry {
+        return Ok(said);
+    }
+    let Found { marked, mut moves, .. } = found;
+    let reuses_marks = reuses_marks(engine, work);
+    // Old marks do not know which hints lead through `moved/` by now. A full store takes as little as possible.
+    let unneeded: Vec<Moved> = match reuses_marks || work.urgent {
+        true => Vec::new(),
+        false => found
+            .names
+            .moved
+            .difference(marked.followed())
+            .copied()
+            .map(Moved::new)
+            .collect(),
+    };
+    // Only the second of two cycles that follow each other directly finds marks that still count.
+    let is_alone = work.step == SweepStep::Alone;
+    let puts_marks = is_alone && !reuses_marks && !work.urgent && work.ripe == u64::MAX && moved.is_empty();
+    said.has_marks = reuses_marks || puts_marks || !is_alone;
+    list.points = marked.points().clone();
+
+    // ◆ All papers come before the list. So whoever goes by the list finds where everything is that was moved.
+    let tells_moves = !moved.is_empty() || !unneeded.is_empty();
+    if tells_moves || puts_marks {
+        let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
+        copy::put(&mut papers, &moved).await?;
+        copy::put(&mut papers, &unneeded).await?;
+        if puts_marks {
+            mark::put(&mut papers, marked).await?;
+        }
+        papers.finish().await?;
+    }
+    if tells_moves {
+        moves.insert(engine.session.session);
+    }
+    list.moves = moves;
+    put_list(&engine.vault, &list).await?;
+    engine.check_claim().await?;
+    Ok(said)
+}
+
+/// Decides which packs are good, struck or gone. Also returns how many bytes were moved: 0 only if nothing was.
+fn plan(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&Before>,
+    found: &Found,
+) -> Result<(Planned, u64), Error> {
+    let is_ours = |pack: PackId| pack.writer.cluster == engine.claim.cluster;
+    let input = PlanInput {
+        id: engine.attempt(work),
+        names: &found.names,
+        before: before.map(|before| (before.list.as_ref(), before.counted)),
+        open: &work.open,
+        ripe: work.ripe,
+        moved: &|pack| found.moved.contains(&pack),
+        moves_max: work.moves_max,
+        young: &|pack| work.young != 0 && is_ours(pack) && pack.writer.session.0 >= work.young,
+        damaged: &|pack| is_in(&engine.damage, pack),
+    };
+    let mut bytes_moved = u64::from(!found.moved.is_empty());
+    let needs = found.marked.needs().inspect(|needs| match needs {
+        Ok((0, needs)) if found.moved.contains(&needs.pack) => bytes_moved += needs.bytes(),
+        _ => {}
+    });
+    let planned = plan_list(&input, needs)?;
+    Ok((planned, bytes_moved))
+}

@@ -1,0 +1,200 @@
+//! The second step: what points need. Several jobs may share it by items.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
+use tokio::sync::mpsc;
+use tresor_storage::Doing as _;
+use tresor_storage::ids::{ListId, Location, PackId};
+use tresor_storage::manifest::Manifest;
+use tresor_storage::sweep::{MarkOptions, Marked, Marker, MovedPlaces, PaperWriter, Standing, may_go};
+use tresor_storage::vault::{Vault, names};
+use tresor_vocabulary::ids::ItemId;
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::{Before, LOOKS, SweepEngine};
+use crate::backup::KnownDamage;
+use crate::blocking::blocking;
+use crate::control::manifests;
+use crate::error::WorkerError;
+use crate::port::LoggedPoint;
+use crate::port::sweep::{ItemShare, PaperOf, SweepStep, SweepWork, Swept};
+
+/// Memory for marks. What is more waits on a disk.
+const MEMORY: usize = 64 << 20;
+/// On a full store: the disk of the worker may be the same one.
+const MEMORY_URGENT: usize = 512 << 20;
+/// Manifests read at once: they are small, and the store bounds what is in flight.
+const READS: usize = 24;
+
+pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> Result<Swept, WorkerError> {
+    let marked = walk(engine, work, before, None, &[work.share]).await?;
+    let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
+    put(&mut papers, marked).await?;
+    papers.finish().await?;
+    Ok(Swept::default())
+}
+
+/// Marks what all points need, for a job that does everything. `moved` are the packs that have an object in `moved/`.
+pub(super) async fn all(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&Before>,
+    moved: BTreeSet<PackId>,
+) -> Result<Marked, WorkerError> {
+    let shares: Vec<ItemShare> = (0..LOOKS).map(|number| ItemShare { number, parts: LOOKS }).collect();
+    walk(engine, work, before, Some(moved), &shares).await
+}
+
+/// Attempts that put marks for this cycle. An earlier one made them if they serve again.
+pub(super) fn attempts(engine: &SweepEngine, work: &SweepWork) -> Vec<ListId> {
+    let has_marks = |paper: &PaperOf| matches!(paper.step, SweepStep::Alone | SweepStep::Mark);
+    engine.attempts_at(work, has_marks)
+}
+
+/// Reads marks that other attempts put.
+pub(super) async fn read(engine: &SweepEngine, work: &SweepWork) -> Result<Marked, WorkerError> {
+    let (parts, memory) = (attempts(engine, work), memory(work));
+    Ok(Marked::read(&engine.vault, &parts, &engine.spill, memory).await?)
+}
+
+fn memory(work: &SweepWork) -> usize {
+    if work.urgent { MEMORY_URGENT } else { MEMORY }
+}
+
+/// Puts marks for other parts. Returns them.
+pub(super) async fn put(papers: &mut PaperWriter<'_>, marked: Marked) -> Result<Marked, WorkerError> {
+    let (to_store, mut from_marks) = mpsc::channel(1);
+    // This may read a file.
+    let telling = blocking(move || {
+        for paper in marked.papers() {
+            // Nobody listens if a put has failed.
+            if to_store.blocking_send(paper).is_err() {
+                break;
+            }
+        }
+        drop(to_store);
+        marked
+    });
+    let putting = async {
+        let mut put = Ok(());
+        while let Some(paper) = from_marks.recv().await {
+            put = match paper {
+                Ok(paper) => papers.put(&paper).await,
+                Err(error) => Err(error),
+            };
+            if put.is_err() {
+                from_marks.close();
+                break;
+            }
+        }
+        put
+    };
+    let (marked, put) = tokio::join!(telling, putting);
+    put?;
+    Ok(marked)
+}
+
+async fn walk(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&Before>,
+    moved: Option<BTreeSet<PackId>>,
+    shares: &[ItemShare],
+) -> Result<Marked, WorkerError> {
+    let vault = &engine.vault;
+    // ◆ The main store says where pieces were moved. Another one may still lead to where an earlier cycle moved them.
+    let moves = Arc::new(MovedPlaces::new(Vault::in_main(vault), moved));
+    let options = options(engine, work, before).await;
+    let mut marker = Marker::new(Arc::clone(vault), Arc::clone(&engine.index), moves, options);
+    let (mut forgotten, mut walked) = (Vec::new(), 0);
+    for share in shares {
+        let mut items: BTreeMap<ItemId, Vec<LoggedPoint>> = BTreeMap::new();
+        for logged in engine.port.points(*share).await? {
+            items.entry(logged.item).or_default().push(logged);
+        }
+        for points in items.into_values() {
+            let counting = read_points(engine, points, &mut forgotten).await?;
+            marker.item(&counting).await?;
+            walked += counting.len();
+        }
+    }
+    // These come last, since only what no other point needs is marked for them.
+    for (entry, point) in &forgotten {
+        marker.forgotten(*entry, point).await?;
+    }
+    let marked = marker.finish();
+    // ◆ Whatever marks lack is deleted. They know their points, so whoever loses some of them on the way is found out.
+    assert_eq!(marked.points().len(), walked, "marks lack points that were walked");
+    Ok(marked)
+}
+
+/// What a walk has to know of packs.
+async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> MarkOptions {
+    let damage = KnownDamage::gather(engine.index.as_ref(), &engine.damage).await;
+    let before = before.cloned();
+    let struck = before.clone().filter(|_| !work.dry && !work.urgent);
+    let (cluster, ripe, open) = (engine.claim.cluster, work.ripe, work.open.clone());
+    MarkOptions {
+        spill: engine.spill.clone(),
+        memory: memory(work),
+        moving: Arc::new(move |pack| {
+            let struck = struck.as_ref();
+            let at = struck.and_then(|before| before.list.struck_at(pack, before.counted, cluster));
+            at.is_some_and(|at| may_go(at, ripe, &open))
+        }),
+        // ◆ A gone pack may be deleted at any moment. So whoever is led there, and not on by `moved/`, looks for another copy.
+        damaged: Arc::new(move |at: &Location| {
+            let is_gone = |before: &Before| before.list.standing(at.pack) == Standing::Gone;
+            damage.harms(*at) || before.as_ref().is_some_and(is_gone)
+        }),
+    }
+}
+
+/// The manifests of an item's points that count, the newest first. Adds those whose data somebody wants to be deleted soon to `forgotten`, with the entry of the
+/// log that says so.
+///
+/// # Errors
+/// If a manifest that counts cannot be read. ◆ An error never means that nothing is needed.
+async fn read_points(
+    engine: &SweepEngine,
+    points: Vec<LoggedPoint>,
+    forgotten: &mut Vec<(u64, Manifest)>,
+) -> Result<Vec<Manifest>, WorkerError> {
+    let vault = &engine.vault;
+    let reads = points.into_iter().map(|logged| async move {
+        let LoggedPoint { point, item, .. } = logged;
+        match logged.given_up {
+            None => {
+                let read = manifests::read_logged(vault, item, point, &logged.manifest).await;
+                match read.doing(|| format!("mark what point {point} needs")) {
+                    // ◆ Perhaps only a store that does not answer has it. What it needs is in other stores, too, and would go there.
+                    Err(error) if error.is_unseen() && !holds(Rule::Unseen) => Ok(None),
+                    read => Ok(Some((None, read?))),
+                }
+            }
+            Some(0) => Ok(None),
+            Some(entry) => match manifests::read(vault, &names::point(item, point)).await {
+                Ok((manifest, _)) => Ok(Some((Some(entry), manifest))),
+                // It is deleted already, or tells nothing.
+                Err(error) if error.is_lost() || error.is_unseen() => Ok(None),
+                Err(error) => Err(error),
+            },
+        }
+    });
+    let mut reads = Box::pin(stream::iter(reads).buffered(READS));
+    let mut counting = Vec::new();
+    while let Some(read) = reads.next().await {
+        match read? {
+            Some((None, manifest)) => counting.push(manifest),
+            Some((Some(entry), manifest)) => forgotten.push((entry, manifest)),
+            None => {}
+        }
+    }
+    let cluster = engine.claim.cluster;
+    let age = |manifest: &Manifest| (manifest.writer.cluster == cluster, manifest.writer.session);
+    counting.sort_by_key(|manifest| Reverse(age(manifest)));
+    Ok(counting)
+}

@@ -1,0 +1,207 @@
+//! The first step: which packs and manifests the vault has. Manifests that the log does not know become points.
+
+use std::collections::{BTreeSet, HashSet};
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tresor_storage::ids::PackId;
+use tresor_storage::index::rebuild::PackList;
+use tresor_storage::sweep::{KEPT_MAX, Names, Paper, PaperWriter, read_names, read_papers};
+use tresor_storage::vault::claim::list_claims;
+use tresor_storage::vault::{Vault, names};
+use tresor_vocabulary::ids::PointId;
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::deleting::objects;
+use super::found::{self, Found};
+use super::{Before, LOOKS, SweepEngine, SweepError};
+use crate::control::catalogue::read_newest;
+use crate::control::stores::is_there;
+use crate::error::WorkerError;
+use crate::port::AdoptedPoint;
+use crate::port::sweep::{ItemShare, PaperOf, SweepStep, SweepWork, Swept};
+
+/// Packs of one paper: some megabytes.
+const PACKS_A_PAPER: usize = 1 << 20;
+/// Manifests read at once: they are small, and the store bounds what is in flight.
+const READS: usize = 24;
+/// Points of one call: some hundred kilobytes, one entry of the log.
+const BATCH: usize = 500;
+
+pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> Result<Swept, WorkerError> {
+    let Some(names) = read(engine, work, before).await? else {
+        return Ok(Swept::default());
+    };
+    let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
+    for paper in papers_of(&names) {
+        papers.put(&paper).await?;
+    }
+    papers.finish().await?;
+    Ok(Swept::default())
+}
+
+/// Reads the names, and sees to manifests that the log does not know. None: some of them became points, so the cycle begins anew.
+pub(super) async fn read(
+    engine: &SweepEngine,
+    work: &SweepWork,
+    before: Option<&Before>,
+) -> Result<Option<Names>, WorkerError> {
+    let names = read_names(&engine.vault).await?;
+    if !work.dry && holds(Rule::Found) {
+        let adopted = take_in(engine, before, &names).await?;
+        if adopted > 0 && holds(Rule::Taken) {
+            tracing::warn!(
+                points = adopted,
+                "the vault has points that the cluster did not know; they count from now on, and the cycle begins anew"
+            );
+            return Ok(None);
+        }
+    }
+    Ok(Some(names))
+}
+
+/// What the next parts need of it.
+fn papers_of(names: &Names) -> Vec<Paper> {
+    let mut papers = Vec::new();
+    let mut packs = names.packs.iter();
+    loop {
+        let some: PackList = packs.by_ref().take(PACKS_A_PAPER).collect();
+        if some.is_empty() {
+            break;
+        }
+        papers.push(Paper::Packs(some));
+    }
+    let moved: Vec<PackId> = names.moved.iter().copied().collect();
+    let moved = moved.chunks(KEPT_MAX).map(|some| some.iter().copied().collect());
+    papers.extend(moved.map(Paper::Kept));
+    papers
+}
+
+/// What the first step of this cycle found, as far as a list needs it.
+pub(super) async fn of_papers(engine: &SweepEngine, work: &SweepWork) -> Result<Names, WorkerError> {
+    let is_of_names = |paper: &PaperOf| paper.step == SweepStep::Names && paper.begin == work.begin;
+    let attempt = engine.attempts_at(work, is_of_names).pop();
+    let attempt = attempt.ok_or_else(|| SweepError::Lacks(String::from("the names of packs")))?;
+    let (mut packs, mut moved): (Vec<(PackId, u32)>, BTreeSet<PackId>) = Default::default();
+    let mut papers = read_papers(&engine.vault, attempt);
+    while let Some(paper) = papers.try_next().await? {
+        match paper {
+            Paper::Packs(some) => packs.extend(some.iter()),
+            Paper::Kept(some) => moved.extend(some),
+            _ => {}
+        }
+    }
+    Ok(Names {
+        packs: packs.into_iter().collect(),
+        moved,
+        claims: list_claims(engine.vault.backend.as_ref()).await?.listed,
+        ..Names::default()
+    })
+}
+
+/// ◆ A manifest that the log does not know becomes a point, since the log may have fallen back behind it. But if its session had ended when the newest list was
+/// begun, and the marks of that list did not see it, it came too late: what it needs may be gone. Then it is deleted. Returns how many became points.
+///
+/// The marks may have seen a point that the log lacks: whoever took the vault over could not read its manifest then.
+///
+/// A session may be about to commit its manifest. The log leaves those out whose sessions are open. A worker cannot tell: a log that fell back gives numbers
+/// again that it gave before.
+async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -> Result<u64, WorkerError> {
+    // The log is asked after the manifests were listed, so it knows all of them that have counted until then.
+    let known = known_points(engine).await?;
+    let unknown = names.manifests.iter().filter(|(_, point)| !known.contains(point));
+    let unknown: Vec<String> = unknown.map(|(item, point)| names::point(*item, *point)).collect();
+    if unknown.is_empty() {
+        return Ok(0);
+    }
+    let (vault, main) = (&engine.vault, Vault::in_main(&engine.vault));
+    let catalogue = read_newest(vault).await?.catalogue;
+    let reads = unknown.into_iter().map(|name| {
+        let catalogue = &catalogue;
+        async move { (name.clone(), found::read(vault, catalogue, name).await) }
+    });
+    let mut reads = Box::pin(stream::iter(reads).buffered(READS));
+    let (mut found, mut late): (Vec<AdoptedPoint>, Vec<String>) = Default::default();
+    let mut elsewhere = None;
+    while let Some((name, read)) = reads.next().await {
+        let (mut point, writer) = match read? {
+            Found::Point(point, writer) => (point, writer),
+            // ◆ Nobody knows what it needs. An error never means that this is nothing.
+            Found::Unreadable => return Err(SweepError::Unreadable(name).into()),
+            Found::Gone => continue,
+        };
+        let is_late = before.is_some_and(|before| !before.list.counts(point.point, writer));
+        if is_late {
+            late.push(name);
+            continue;
+        }
+        // ◆ The log would take the point for whole in the main store. Copy jobs bring it there, and hand it over then.
+        if !is_there(main.backend.as_ref(), &name).await? {
+            elsewhere = Some(name);
+            continue;
+        }
+        point.session = Some(writer.session).filter(|_| writer.cluster == engine.claim.cluster);
+        found.push(*point);
+    }
+    if late.is_empty() && found.is_empty() && elsewhere.is_none() {
+        return Ok(0);
+    }
+    // Another cluster may hold the vault by now. Then these are its points.
+    engine.check_claim().await?;
+    if !late.is_empty() {
+        tracing::info!(
+            count = late.len(),
+            "deleting manifests that came after their sessions had ended"
+        );
+        objects(vault.backend.as_ref(), &late).await?;
+    }
+    let mut adopted = 0;
+    for found in found.chunks(BATCH) {
+        adopted += engine.port.adopt(found).await?;
+        // ◆ A worker deletes its manifest if the log refuses the point. It asks the log again after that, but may have done so before this call.
+        let gone = gone(vault, found).await?;
+        if !gone.is_empty() {
+            engine.port.dropped(&gone).await?;
+        }
+    }
+    match elsewhere {
+        // ◆ The marks would not see what it needs.
+        Some(name) if adopted == 0 => {
+            let error = SweepError::Elsewhere(name.clone());
+            doubt_holders(engine, &name, &error.to_string()).await?;
+            Err(error.into())
+        }
+        _ => Ok(adopted),
+    }
+}
+
+/// Has the stores compared that have an object which the main one lacks. The next cycle finds it there.
+async fn doubt_holders(engine: &SweepEngine, name: &str, why: &str) -> Result<(), WorkerError> {
+    let members = engine.vault.copies().map(|copies| copies.members());
+    for member in members.unwrap_or_default() {
+        // One that does not answer now may answer the next cycle.
+        if is_there(member.backend.as_ref(), name).await.unwrap_or(false) {
+            engine.port.doubt(member.number, why).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Points whose manifests somebody has deleted since they were read.
+async fn gone(vault: &Vault, found: &[AdoptedPoint]) -> Result<Vec<PointId>, WorkerError> {
+    let looks = found.iter().map(|found| async move {
+        let is_there = is_there(vault.backend.as_ref(), &names::point(found.item, found.point)).await?;
+        Ok::<_, WorkerError>((!is_there).then_some(found.point))
+    });
+    let looks = stream::iter(looks.collect::<Vec<_>>()).buffered(READS);
+    let gone: Vec<Option<PointId>> = looks.try_collect().await?;
+    Ok(gone.into_iter().flatten().collect())
+}
+
+async fn known_points(engine: &SweepEngine) -> Result<HashSet<PointId>, WorkerError> {
+    let mut known = HashSet::new();
+    for number in 0..LOOKS {
+        let share = ItemShare { number, parts: LOOKS };
+        known.extend(engine.port.points(share).await?.into_iter().map(|logged| logged.point));
+    }
+    Ok(known)
+}

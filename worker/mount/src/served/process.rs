@@ -1,0 +1,426 @@
+//! The process that serves a point for a job of a worker, and goes on without that worker: a machine may run on what it serves.
+//!
+//! ◆ It ends when a worker tells it to, or the system does. That nobody speaks to it means nothing: the worker is being updated, or the whole cluster is away. As long as the
+//! folder of the process has the note that something needs the point, it does not end for a worker either.
+
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::IgnoredAny;
+use tokio::io::{AsyncBufRead, AsyncWrite, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tresor_proto::tls::{Identity, SharedIdentity, Upgrade};
+use tresor_storage::chunk::Profile;
+use tresor_storage::keys::{Key, Unlock};
+use tresor_storage::manifest::Manifest;
+use tresor_storage::vault::Vault;
+use tresor_storage::vault::create::open_header;
+use tresor_storage::vault::revisions::open_keys;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::durable;
+use tresor_vocabulary::pauses::{Backoff, Pauses};
+
+use super::asking::{Asking, Said};
+use super::disk::ServedDisk;
+use super::orders::{Access, Answer, Listen, Orders};
+use super::{At, Served};
+use crate::apart::lines;
+use crate::blocking::blocking;
+use crate::control::manifests::read_logged;
+use crate::files;
+use crate::home::Stores;
+use crate::listener::bind as bind_port;
+use crate::live::guard::lock::Lock;
+use crate::nbd::server::{Listener, Server};
+use crate::objects::Objects;
+use crate::processes::{Word, need_in};
+use crate::revoked::Revoked;
+
+/// How long a worker may take to say what is wanted.
+const ORDERS_MAX: Duration = Duration::from_secs(20);
+/// The port that NBD has.
+const PORT: u16 = 10809;
+/// How often the process looks at the files of its worker. They are small, and a removed worker is refused only after a look.
+const LOOK: Duration = Duration::from_secs(10);
+/// How long to wait after the system could not accept a connection.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How often to try to take a folder that another process has, and the pause between the tries.
+const LOCK_TRIES: u32 = 50;
+const LOCK_PAUSE: Duration = Duration::from_millis(100);
+/// How soon the vault is opened again if that failed with its present keys and stores, and then at most how long later.
+const PAUSES: Pauses = Pauses {
+    first: Duration::from_secs(5),
+    longest: Duration::from_secs(10 * 60),
+};
+/// The file of the process's folder that has the numbers of removed workers.
+pub const REMOVED: &str = "removed";
+
+/// What clients are served.
+struct Open {
+    disks: Vec<Served>,
+    server: Server,
+}
+
+/// What the orders of a worker lead to.
+struct Begun {
+    open: Open,
+    disks: Vec<Arc<ServedDisk>>,
+    listener: Listener,
+    trusted: Option<Trusted>,
+}
+
+/// What handshakes go by.
+struct Trusted {
+    identity: SharedIdentity,
+    folder: PathBuf,
+    revoked: Revoked,
+    removed: PathBuf,
+}
+
+/// A process, as its workers speak to it.
+pub(super) struct Process {
+    /// Its folder, which says whether something needs the point.
+    room: PathBuf,
+    /// Somebody has ended it.
+    over: CancellationToken,
+    open: watch::Sender<Option<Open>>,
+    /// What it asks its workers.
+    asking: Arc<Asking>,
+    /// How the vault is opened, as a later worker has said.
+    access: watch::Sender<Option<Access>>,
+}
+
+/// Takes its orders from the worker at the other end of `stream`, and serves. Returns when it was told to end, when it could not begin, or with `stop`.
+///
+/// # Errors
+/// When nobody gives orders.
+pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: CancellationToken) -> io::Result<()> {
+    let (reader, mut writer) = stream.into_split();
+    let mut reader = BufReader::new(reader);
+    let read = tokio::time::timeout(ORDERS_MAX, lines::read::<Orders>(&mut reader)).await;
+    let Some(orders) = read.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))? else {
+        return Ok(());
+    };
+    let room = durable::folder_of(&orders.words);
+    // ◆ Before anything else: without this socket, a worker would take the process for a dead one, and remove its folder.
+    let (_lock, words) = match take_soon(room, &orders.words).await {
+        Ok(taken) => taken,
+        Err(error) => {
+            let why = format!("it could not listen at {}: {error}", orders.words.display());
+            return lines::write(&mut writer, &Answer::Err(why)).await;
+        }
+    };
+    let process = Arc::new(Process::new(room, stop));
+    let serves = async {
+        let begun = tokio::select! {
+            begun = begin(&orders, stores.as_ref(), &process.asking) => begun,
+            () = process.over.cancelled() => return,
+        };
+        let answer = match &begun {
+            Ok(begun) => Answer::Ok(begun.open.disks.clone()),
+            Err(error) => Answer::Err(chain(&**error)),
+        };
+        // The worker may be gone. The next one asks.
+        let _ = lines::write(&mut writer, &answer).await;
+        let Ok(Begun {
+            open,
+            disks,
+            listener,
+            trusted,
+        }) = begun
+        else {
+            return;
+        };
+        let server = open.server.clone();
+        let access = process.access.subscribe();
+        process.serves(open.disks, open.server);
+        tracing::info!(point = %orders.point, "serving a point");
+        let talks = async {
+            // The process goes on when this worker goes.
+            let _ = process.talk(&mut reader, &mut writer).await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = talks => {}
+            () = server.run(listener, process.over.clone()) => {}
+            () = keep(trusted) => {}
+            () = renew(&orders, stores.as_ref(), (access, &process.asking), &disks) => {}
+            () = process.forgotten() => {}
+        }
+        super::close(&disks).await;
+    };
+    tokio::select! {
+        () = Arc::clone(&process).listen(words) => {}
+        () = serves => {}
+    }
+    Ok(())
+}
+
+/// Opens the vault anew whenever a worker says how, and has the disks read so.
+async fn renew(
+    orders: &Orders,
+    stores: &dyn Stores,
+    (mut access, asking): (watch::Receiver<Option<Access>>, &Arc<Asking>),
+    disks: &[Arc<ServedDisk>],
+) {
+    while access.changed().await.is_ok() {
+        let Some(now) = access.borrow_and_update().clone() else {
+            continue;
+        };
+        let mut backoff = Backoff::new(PAUSES);
+        // Another worker may say something else meanwhile.
+        while !access.has_changed().unwrap_or(true) {
+            match open_point(orders, &now, stores).await {
+                Ok((vault, _)) => {
+                    let reader = super::reader(&vault, Some(asking));
+                    disks.iter().for_each(|disk| disk.read_with(Arc::clone(&reader)));
+                    break;
+                }
+                // Those that were there may still do.
+                Err(error) => tracing::warn!(
+                    error = chain(&*error),
+                    "could not open the vault with its present keys and stores; trying again later"
+                ),
+            }
+            tokio::time::sleep(backoff.pause()).await;
+        }
+    }
+}
+
+/// As [`take`]. The process that had the folder before may have been killed a moment ago.
+async fn take_soon(room: &Path, words: &Path) -> io::Result<(Lock, UnixListener)> {
+    for _ in 0..LOCK_TRIES {
+        match take(room, words) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => tokio::time::sleep(LOCK_PAUSE).await,
+            taken => return taken,
+        }
+    }
+    take(room, words)
+}
+
+/// Takes the folder of a process, and the socket at which that listens to workers.
+pub(super) fn take(room: &Path, words: &Path) -> io::Result<(Lock, UnixListener)> {
+    let lock = Lock::take(room)?.ok_or(io::ErrorKind::AddrInUse)?;
+    Ok((lock, bind(words, None)?))
+}
+
+/// Listens at a socket, in place of one whose process has died. With a group, its members may connect, too.
+///
+/// # Errors
+/// Also when anything else is there: it stays.
+pub(super) fn bind(path: &Path, group: Option<u32>) -> io::Result<UnixListener> {
+    // Only a socket that nobody listens at refuses a connection in this way.
+    let left = std::os::unix::net::UnixStream::connect(path);
+    let is_socket = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    if is_socket && left.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+        std::fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    let shared = group.map(|_| std::os::unix::fs::chown(path, None, group));
+    match shared {
+        Some(Ok(())) => std::fs::set_permissions(path, Permissions::from_mode(0o660))?,
+        // libvirt may run machines as this user.
+        Some(Err(error)) => {
+            tracing::warn!(socket = %path.display(), %error, "only this user can connect to the point, and not the group of QEMU");
+        }
+        None => {}
+    }
+    Ok(listener)
+}
+
+type Failed = Box<dyn std::error::Error + Send + Sync>;
+
+async fn open_point(orders: &Orders, access: &Access, stores: &dyn Stores) -> Result<(Arc<Vault>, Manifest), Failed> {
+    let objects = Objects::to_read(&access.stores, access.main, |url| stores.open(url, false))?;
+    let (header, hash) = open_header(objects.backend.as_ref(), access.url()).await?;
+    let unlock = Unlock::Slot(Key::from_bytes(access.secret));
+    let keys = open_keys(objects.backend.as_ref(), orders.vault, &hash, &unlock).await?;
+    let profile: Profile = header.profile.parse()?;
+    let vault = objects.vault(|backend| Vault::new(orders.vault, profile, backend, keys.keyring.clone()));
+    let vault = Arc::new(vault);
+    let point = read_logged(&vault, orders.item, orders.point, &orders.manifest).await?;
+    Ok((vault, point))
+}
+
+async fn begin(orders: &Orders, stores: &dyn Stores, asking: &Arc<Asking>) -> Result<Begun, Failed> {
+    let (vault, point) = open_point(orders, &orders.access, stores).await?;
+    let (server, disks) = super::open(&vault, &point, &orders.disks, &orders.traces, Some(asking)).await?;
+    let begun = |served, listener, trusted| Begun {
+        open: Open { disks: served, server },
+        disks,
+        listener,
+        trusted,
+    };
+    match &orders.listen {
+        Listen::Socket { path, group } => {
+            let listener = bind(path, *group).map_err(|error| files::trouble("could not listen at", path, error))?;
+            let served = super::served(&point, &orders.disks, At::Socket(path))?;
+            Ok(begun(served, Listener::Unix(listener), None))
+        }
+        Listen::Tls { host, identity } => {
+            let trusted = Trusted::load(identity, &orders.words).await?;
+            let upgrade = Upgrade::new(&trusted.identity, Arc::new(trusted.revoked.clone()))?;
+            let listener = match bind_port(PORT).await {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => bind_port(0).await?,
+                bound => bound?,
+            };
+            let port = listener.local_addr()?.port();
+            let served = super::served(&point, &orders.disks, At::Port(host, port))?;
+            Ok(begun(served, Listener::Tls(listener, upgrade), Some(trusted)))
+        }
+    }
+}
+
+impl Trusted {
+    async fn load(folder: &Path, words: &Path) -> Result<Self, Failed> {
+        let identity = of_folder(folder).await?.ok_or("the worker has no identity")?;
+        let trusted = Self {
+            identity: SharedIdentity::new(identity),
+            folder: folder.to_owned(),
+            revoked: Revoked::default(),
+            removed: words.with_file_name(REMOVED),
+        };
+        trusted.look().await?;
+        Ok(trusted)
+    }
+
+    async fn look(&self) -> Result<(), Failed> {
+        let path = self.removed.clone();
+        if let Some(removed) = blocking(move || files::read(&path)).await? {
+            self.revoked.add(serde_json::from_str::<Vec<u64>>(&removed)?);
+        }
+        if let Some(identity) = of_folder(&self.folder).await? {
+            self.identity.replace(identity)?;
+        }
+        Ok(())
+    }
+}
+
+async fn of_folder(folder: &Path) -> Result<Option<Identity>, Failed> {
+    let folder = folder.to_owned();
+    Ok(blocking(move || Identity::load(&folder)).await?)
+}
+
+/// Keeps what handshakes go by as the worker has it.
+async fn keep(trusted: Option<Trusted>) {
+    let Some(trusted) = trusted else {
+        return std::future::pending().await;
+    };
+    loop {
+        tokio::time::sleep(LOOK).await;
+        if let Err(error) = trusted.look().await {
+            tracing::warn!(error = chain(&*error), "could not read the worker's identity again");
+        }
+    }
+}
+
+impl Process {
+    /// One that has this folder, and ends with `over`.
+    pub(super) fn new(room: &Path, over: CancellationToken) -> Self {
+        Self {
+            room: room.to_owned(),
+            over,
+            open: watch::Sender::new(None),
+            asking: Arc::new(Asking::new()),
+            access: watch::Sender::new(None),
+        }
+    }
+
+    /// It serves from now on.
+    pub(super) fn serves(&self, disks: Vec<Served>, server: Server) {
+        self.open.send_replace(Some(Open { disks, server }));
+    }
+
+    /// Listens to workers, and never returns.
+    pub(super) async fn listen(self: Arc<Self>, words: UnixListener) {
+        let mut heard = JoinSet::new();
+        loop {
+            while heard.try_join_next().is_some() {}
+            match words.accept().await {
+                Ok((stream, _)) => {
+                    let process = Arc::clone(&self);
+                    heard.spawn(async move { process.hear(stream).await });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "could not accept a worker");
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn hear(&self, stream: UnixStream) -> io::Result<()> {
+        let (reader, mut writer) = stream.into_split();
+        let mut reader = BufReader::new(reader);
+        let Some(word) = lines::read::<Word>(&mut reader).await? else {
+            return Ok(());
+        };
+        match word {
+            Word::Tell => {
+                let mut open = self.open.subscribe();
+                let disks = match open.wait_for(Option::is_some).await {
+                    Ok(open) => open.iter().flat_map(|open| open.disks.clone()).collect(),
+                    Err(_) => Vec::new(),
+                };
+                lines::write(&mut writer, &Answer::Ok(disks)).await?;
+                // The system closes this connection with the process. So the worker hears of the end, however it comes.
+                return self.talk(&mut reader, &mut writer).await;
+            }
+            Word::End | Word::EndIfUnused => {
+                let room = self.room.clone();
+                let need = blocking(move || need_in(&room)).await;
+                let ends = need.is_none() && (word == Word::End || !self.is_used());
+                lines::write(&mut writer, &ends).await?;
+                if !ends {
+                    return Ok(());
+                }
+                self.over.cancel();
+            }
+        }
+        while lines::read::<IgnoredAny>(&mut reader).await?.is_some() {}
+        Ok(())
+    }
+
+    /// Asks a worker whatever comes up, and hears what it says, until it goes.
+    async fn talk(
+        &self,
+        reader: &mut (impl AsyncBufRead + Unpin),
+        writer: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        let hears = async {
+            while let Some(said) = lines::read::<Said>(reader).await? {
+                match said {
+                    Said::Places(places) => self.asking.answered(places),
+                    Said::Access(access) => drop(self.access.send_replace(Some(access))),
+                }
+            }
+            Ok::<_, io::Error>(())
+        };
+        tokio::select! {
+            heard = hears => heard,
+            asked = self.asking.ask(writer) => asked,
+        }
+    }
+
+    /// Waits until no worker can find this process any more, and nobody uses it. A worker that is stopped while the process begins may have removed its folder.
+    async fn forgotten(&self) {
+        while self.is_used() || self.room.exists() {
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    fn is_used(&self) -> bool {
+        self.open
+            .borrow()
+            .as_ref()
+            .is_some_and(|open| open.server.clients() > 0)
+    }
+}

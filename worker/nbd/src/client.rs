@@ -1,0 +1,380 @@
+//! An export over one or several connections.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::future::{join_all, try_join_all};
+use tokio::net::UnixStream;
+use tokio::sync::Semaphore;
+
+use super::NbdError;
+use super::connection::{Answer, Connection, NbdStream, Want};
+use super::handshake::{Export, Wanted, handshake};
+use super::wire::{self, Command, Request, broken};
+use crate::extent::{self, Extent};
+
+/// Most of a disk that one question about allocation covers: answers stay short, and no server needs long for it.
+const STATUS_SPAN: u64 = 1 << 30;
+/// Most that one request zeroes: a server that has to write zeros needs its time.
+const ZERO_SPAN: u64 = 256 << 20;
+/// Connections to a server that permits several.
+pub const CONNECTIONS: usize = 2;
+
+/// How to use a server.
+#[derive(Debug, Clone)]
+pub struct NbdOptions {
+    /// The name of the export.
+    pub export: String,
+    /// Requests in flight over all connections.
+    pub in_flight: usize,
+    /// The longest that a request may take; then its connection is given up.
+    pub timeout: Duration,
+    /// The longest that agreeing may take, per connection.
+    pub handshake_timeout: Duration,
+    /// Heeds the server's block sizes. Without the promise a server must take any offset and length.
+    pub block_sizes: bool,
+    /// Names of metadata contexts that are asked for besides `base:allocation`, such as `qemu:dirty-bitmap:NAME`.
+    pub contexts: Vec<String>,
+}
+
+impl Default for NbdOptions {
+    fn default() -> Self {
+        Self {
+            export: String::new(),
+            in_flight: 16,
+            timeout: Duration::from_secs(60),
+            handshake_timeout: Duration::from_secs(30),
+            block_sizes: true,
+            contexts: Vec::new(),
+        }
+    }
+}
+
+/// A client of one export. Clone-free: share it by `Arc`. Dropping it hangs up.
+pub struct NbdClient {
+    export: Export,
+    /// Names of the export's contexts behind the first one.
+    contexts: Vec<String>,
+    connections: Vec<Connection>,
+    next: AtomicUsize,
+    permits: Arc<Semaphore>,
+}
+
+impl std::fmt::Debug for NbdClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NbdClient")
+            .field("export", &self.export)
+            .field("connections", &self.connections.len())
+            .finish()
+    }
+}
+
+impl NbdClient {
+    /// Connects to a server that listens on a socket.
+    pub async fn connect(socket: &Path, options: &NbdOptions) -> Result<Self, NbdError> {
+        let mut streams = Vec::with_capacity(CONNECTIONS);
+        for _ in 0..CONNECTIONS {
+            let stream = UnixStream::connect(socket).await.map_err(|error| NbdError::Connect {
+                socket: socket.to_owned(),
+                why: error.to_string(),
+            })?;
+            streams.push(NbdStream::from(stream));
+        }
+        Self::over(streams, options).await
+    }
+
+    /// Takes streams that are connected already, one at least. Those that the server does not permit are closed.
+    pub async fn over(streams: Vec<NbdStream>, options: &NbdOptions) -> Result<Self, NbdError> {
+        let mut agreed: Option<Export> = None;
+        let mut connections = Vec::new();
+        for stream in streams {
+            if agreed.as_ref().is_some_and(|export| !export.flags.can_multi_conn()) {
+                break;
+            }
+            let (stream, export) = agree(stream, options).await?;
+            if *agreed.get_or_insert_with(|| export.clone()) != export {
+                return Err(broken("its connections describe the export differently"));
+            }
+            connections.push(Connection::new(stream, &export, options.timeout));
+        }
+        Ok(Self {
+            export: agreed.expect("a client needs a stream"),
+            contexts: options.contexts.clone(),
+            connections,
+            next: AtomicUsize::new(0),
+            permits: Arc::new(Semaphore::new(options.in_flight.max(1))),
+        })
+    }
+
+    /// Bytes of the export.
+    pub fn size(&self) -> u64 {
+        self.export.size
+    }
+
+    #[cfg(test)]
+    fn tells_allocation(&self) -> bool {
+        self.allocation_context().is_some()
+    }
+
+    fn allocation_context(&self) -> Option<u32> {
+        self.export.contexts.first().copied().flatten()
+    }
+
+    /// The number of a context of [`NbdOptions::contexts`]; none if the server does not have it.
+    fn context(&self, name: &str) -> Option<u32> {
+        let at = self.contexts.iter().position(|known| known == name)?;
+        self.export.contexts.get(at + 1).copied().flatten()
+    }
+
+    /// Fills the buffer from `offset`. Any offset and length inside the export.
+    pub async fn read(&self, offset: u64, mut buffer: BytesMut) -> Result<BytesMut, NbdError> {
+        self.check("read", offset, buffer.len() as u64)?;
+        if buffer.is_empty() {
+            return Ok(buffer);
+        }
+        let asked = Extent::new(offset, buffer.len() as u64);
+        let aligned = asked.align(u64::from(self.export.blocks.min), self.size());
+        if aligned == asked {
+            return self.read_aligned(offset, buffer).await;
+        }
+        let wide = self
+            .read_aligned(aligned.offset, BytesMut::zeroed(aligned.length as usize))
+            .await?;
+        let start = (asked.offset - aligned.offset) as usize;
+        let wanted = buffer.len();
+        buffer.copy_from_slice(&wide[start..start + wanted]);
+        Ok(buffer)
+    }
+
+    async fn read_aligned(&self, offset: u64, mut buffer: BytesMut) -> Result<BytesMut, NbdError> {
+        let max = self.export.blocks.max as usize;
+        if buffer.len() <= max {
+            return self.read_once(offset, buffer).await;
+        }
+        let mut parts = Vec::new();
+        let mut at = offset;
+        while !buffer.is_empty() {
+            let part = buffer.split_to(buffer.len().min(max));
+            let length = part.len() as u64;
+            parts.push(self.read_once(at, part));
+            at += length;
+        }
+        let mut parts = try_join_all(parts).await?.into_iter();
+        let mut whole = parts.next().unwrap_or_default();
+        for part in parts {
+            // The parts are neighbours in memory, so nothing is copied.
+            whole.unsplit(part);
+        }
+        Ok(whole)
+    }
+
+    async fn read_once(&self, offset: u64, buffer: BytesMut) -> Result<BytesMut, NbdError> {
+        let extent = Extent::new(offset, buffer.len() as u64);
+        let want = Want::Data(buffer, offset);
+        match self.request(Command::Read, extent, Vec::new(), want).await? {
+            Answer::Data(buffer) => Ok(buffer),
+            _ => Err(broken("it answered another request")),
+        }
+    }
+
+    /// Extents inside `within` that may hold something else than zeros, as a set (`extent`). Everything if the server does not tell.
+    pub async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, NbdError> {
+        let within = within.clip(Extent::new(0, self.size()));
+        let Some(context) = self.allocation_context() else {
+            return Ok(extent::normalise(vec![within]));
+        };
+        self.told(context, within, |state| state & wire::STATE_ZERO == 0).await
+    }
+
+    /// The same of an export that shows a disk as it was, while the guest goes on with the disk.
+    ///
+    /// ◆ QEMU asks two images for that, one after the other: the scratch file, and then the disk. What the guest discards in between was not yet saved to the first,
+    /// and is no more in the second, so the answer may call it zeros. The second question finds it in the scratch file. QEMU saves each place only once, so one
+    /// of both answers is right.
+    pub async fn allocated_then(&self, within: Extent) -> Result<Vec<Extent>, NbdError> {
+        let first = self.allocated(within).await?;
+        let second = self.allocated(within).await?;
+        Ok(extent::union(&first, &second))
+    }
+
+    /// Extents inside `within` that a context marks in any way, as a set (`extent`). Of a dirty bitmap: what has changed. It is an error if the server does
+    /// not have the context: silence must not mean that nothing has changed.
+    pub async fn marked(&self, context: &str, within: Extent) -> Result<Vec<Extent>, NbdError> {
+        let why = "it does not have the metadata context that was asked for";
+        let number = self.context(context);
+        let number = number.ok_or_else(|| NbdError::unsupported("tell what has changed", why))?;
+        let within = within.clip(Extent::new(0, self.size()));
+        self.told(number, within, |state| state != 0).await
+    }
+
+    /// Extents inside `within` of which a context tells a state that counts.
+    async fn told(&self, context: u32, within: Extent, counts: fn(u32) -> bool) -> Result<Vec<Extent>, NbdError> {
+        let wide = within.align(u64::from(self.export.blocks.min), self.size());
+        let mut found = Vec::new();
+        let mut at = wide.offset;
+        while at < wide.end() {
+            let asked = Extent::new(at, (wide.end() - at).min(STATUS_SPAN));
+            let answer = self.request(Command::BlockStatus, asked, Vec::new(), Want::Status(context));
+            let Answer::Status(extents) = answer.await? else {
+                return Err(broken("it answered another request"));
+            };
+            for part in extents {
+                if at >= asked.end() {
+                    // Only the last extent may reach beyond what was asked.
+                    return Err(broken("it answered more than was asked"));
+                }
+                // None is empty, so every answer gets further.
+                let told = Extent::new(at, u64::from(part.length));
+                if counts(part.state) {
+                    found.push(told.clip(within));
+                }
+                at = told.end();
+            }
+        }
+        Ok(extent::normalise(found))
+    }
+
+    /// Writes the pieces one behind the other from `offset`. The range must be aligned as the export needs it.
+    pub async fn write(&self, offset: u64, data: Vec<Bytes>) -> Result<(), NbdError> {
+        let length = data.iter().map(|p| p.len() as u64).sum::<u64>();
+        self.check_write("write", offset, length)?;
+        let max = self.export.blocks.max as usize;
+        let requests = cut(data, max).into_iter().scan(offset, |at, pieces| {
+            let length = pieces.iter().map(|p| p.len() as u64).sum::<u64>();
+            let request = self.request(Command::Write, Extent::new(*at, length), pieces, Want::Done);
+            *at += length;
+            Some(request)
+        });
+        try_join_all(requests).await.map(|_| ())
+    }
+
+    /// Makes a range read as zeros, as a hole if the server likes.
+    pub async fn zero(&self, extent: Extent) -> Result<(), NbdError> {
+        self.check_write("write zeros", extent.offset, extent.length)?;
+        let is_known = self.export.flags.can_write_zeroes();
+        let max = if is_known {
+            ZERO_SPAN
+        } else {
+            u64::from(self.export.blocks.max)
+        };
+        let zeros = Bytes::from_static(&[0; 64 << 10]);
+        let mut at = extent.offset;
+        while at < extent.end() {
+            let span = Extent::new(at, (extent.end() - at).min(max));
+            if is_known {
+                self.request(Command::WriteZeroes, span, Vec::new(), Want::Done).await?;
+            } else {
+                let length = span.length as usize;
+                let starts = (0..length).step_by(zeros.len());
+                let pieces = starts.map(|start| zeros.slice(..zeros.len().min(length - start)));
+                self.write(at, pieces.collect()).await?;
+            }
+            at = span.end();
+        }
+        Ok(())
+    }
+
+    /// Makes all writes that were answered durable.
+    pub async fn flush(&self) -> Result<(), NbdError> {
+        if self.export.flags.is_read_only() || !self.export.flags.can_flush() {
+            return Ok(());
+        }
+        // With several connections the server promised that one flush covers them all.
+        let flushed = self.request(Command::Flush, Extent::new(0, 0), Vec::new(), Want::Done);
+        flushed.await.map(|_| ())
+    }
+
+    /// Says goodbye on all connections, after all requests were answered.
+    pub async fn disconnect(&self) {
+        let mut goodbyes = Vec::with_capacity(self.connections.len());
+        for connection in &self.connections {
+            goodbyes.push(connection.disconnect());
+        }
+        join_all(goodbyes).await;
+    }
+
+    /// The same within a limit: then all connections are closed, whatever the server does. What is in flight fails.
+    pub async fn disconnect_within(&self, limit: Duration) {
+        if tokio::time::timeout(limit, self.disconnect()).await.is_err() {
+            self.connections.iter().for_each(Connection::close);
+        }
+    }
+
+    async fn request(&self, command: Command, at: Extent, data: Vec<Bytes>, want: Want) -> Result<Answer, NbdError> {
+        // Every request in flight ends by its time-out, so this waits for a bounded time.
+        let permit = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
+        let connection = &self.connections[self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len()];
+        let request = Request {
+            command,
+            flags: 0,
+            cookie: 0,
+            offset: at.offset,
+            length: at.length as u32,
+        };
+        connection.request(permit, request, data, want).await
+    }
+
+    fn check(&self, what: &'static str, offset: u64, length: u64) -> Result<(), NbdError> {
+        match offset.checked_add(length) {
+            Some(end) if end <= self.size() => Ok(()),
+            _ => Err(NbdError::unsupported(what, "the range is outside it")),
+        }
+    }
+
+    fn check_write(&self, what: &'static str, offset: u64, length: u64) -> Result<(), NbdError> {
+        self.check(what, offset, length)?;
+        if self.export.flags.is_read_only() {
+            return Err(NbdError::unsupported(what, "it is read-only"));
+        }
+        let extent = Extent::new(offset, length);
+        if extent.align(u64::from(self.export.blocks.min), self.size()) != extent {
+            return Err(NbdError::unsupported(what, "the range is not aligned as it needs"));
+        }
+        Ok(())
+    }
+}
+
+async fn agree(mut stream: NbdStream, options: &NbdOptions) -> Result<(NbdStream, Export), NbdError> {
+    let contexts: Vec<&str> = std::iter::once(wire::BASE_ALLOCATION)
+        .chain(options.contexts.iter().map(String::as_str))
+        .collect();
+    let wanted = Wanted {
+        export: &options.export,
+        contexts: &contexts,
+        block_sizes: options.block_sizes,
+    };
+    match tokio::time::timeout(options.handshake_timeout, handshake(&mut stream, wanted)).await {
+        Ok(export) => export.map(|export| (stream, export)),
+        Err(_) => Err(NbdError::TimedOut {
+            what: "the handshake",
+            after: options.handshake_timeout,
+        }),
+    }
+}
+
+/// Cuts pieces into groups of at most `max` bytes, without copying.
+fn cut(data: Vec<Bytes>, max: usize) -> Vec<Vec<Bytes>> {
+    let mut groups = vec![Vec::new()];
+    let mut room = max;
+    for mut piece in data {
+        while !piece.is_empty() {
+            if room == 0 {
+                groups.push(Vec::new());
+                room = max;
+            }
+            let part = piece.split_to(piece.len().min(room));
+            room -= part.len();
+            if let Some(group) = groups.last_mut() {
+                group.push(part);
+            }
+        }
+    }
+    groups.retain(|group| !group.is_empty());
+    groups
+}
+
+#[cfg(test)]
+mod tests;

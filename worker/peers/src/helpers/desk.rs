@@ -1,0 +1,128 @@
+//! Shares out the room for jobs and for ranges of other workers' jobs. Together they never exceed the permits, because each may need the memory of a job.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use crate::blocking::lock;
+
+#[derive(Debug, Default)]
+struct State {
+    permits: u32,
+    jobs: u32,
+    /// Ranges being read, in the order in which they came.
+    ranges: BTreeMap<u64, CancellationToken>,
+    next: u64,
+    is_closed: bool,
+}
+
+/// Who works here. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Desk {
+    state: Arc<Mutex<State>>,
+    left: Arc<Notify>,
+}
+
+/// A place for one range; given back when it is dropped.
+#[derive(Debug)]
+pub struct Seat {
+    desk: Desk,
+    number: u64,
+    /// Cancelled when the place is needed for a job, or the worker stops.
+    pub cancel: CancellationToken,
+}
+
+impl Desk {
+    pub fn new(permits: u32) -> Self {
+        let desk = Self::default();
+        lock(&desk.state).permits = permits;
+        desk
+    }
+
+    /// A place for a range; none when all are taken.
+    pub fn take(&self) -> Option<Seat> {
+        let mut state = lock(&self.state);
+        let taken = state.jobs as usize + state.ranges.len();
+        if state.is_closed || taken >= state.permits as usize {
+            return None;
+        }
+        let number = state.next;
+        state.next += 1;
+        let cancel = CancellationToken::new();
+        state.ranges.insert(number, cancel.clone());
+        Some(Seat {
+            desk: self.clone(),
+            number,
+            cancel,
+        })
+    }
+
+    /// Notes the number of running jobs. Jobs go first, because a lease was promised a place, and the other worker can
+    /// read a range itself. So the newest ranges stop.
+    pub fn set_jobs(&self, jobs: u32) {
+        let mut state = lock(&self.state);
+        state.jobs = jobs;
+        let over = (state.jobs as usize + state.ranges.len()).saturating_sub(state.permits as usize);
+        for cancel in state.ranges.values().rev().take(over) {
+            cancel.cancel();
+        }
+    }
+
+    pub fn ranges(&self) -> u32 {
+        u32::try_from(lock(&self.state).ranges.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Waits until a range has left its place.
+    pub async fn left(&self) {
+        self.left.notified().await;
+    }
+
+    /// No range begins from now on, and those that are read end.
+    pub fn close(&self) {
+        let mut state = lock(&self.state);
+        state.is_closed = true;
+        for cancel in state.ranges.values() {
+            cancel.cancel();
+        }
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        lock(&self.desk.state).ranges.remove(&self.number);
+        self.desk.left.notify_one();
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_take_what_jobs_leave_and_give_way_to_jobs() {
+        let desk = Desk::new(3);
+        desk.set_jobs(1);
+        let (first, second) = (desk.take().unwrap(), desk.take().unwrap());
+        assert!(desk.take().is_none(), "three work here");
+        desk.set_jobs(2);
+        assert!(second.cancel.is_cancelled() && !first.cancel.is_cancelled());
+        drop(second);
+        assert!(desk.take().is_none(), "its place is a job's now");
+        desk.set_jobs(1);
+        assert!(desk.take().is_some());
+        assert_eq!(desk.ranges(), 1);
+    }
+
+    #[test]
+    fn a_worker_that_stops_reads_no_ranges() {
+        let desk = Desk::new(1);
+        let seat = desk.take().unwrap();
+        desk.close();
+        assert!(seat.cancel.is_cancelled());
+        drop(seat);
+        assert!(desk.take().is_none());
+    }
+}

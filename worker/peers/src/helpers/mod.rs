@@ -1,0 +1,21 @@
+//! Several workers read ranges of a large disk for one backup.
+//!
+//! ```text
+//! agent/work/backup ▸ backup/helpers: ranges from the end of each disk ▸ helper ▸ (gRPC, mutual TLS) ▸ service ▸ backup/helpers: run_range
+//! ```
+//! The worker with the lease makes the recipe, the manifest and the commit. A helper needs no lease. It writes under the
+//! session of the worker that asked, and slot owners refuse that session when the lease is over. It returns the slot
+//! owners' answers with its leaves. It opens the vault with keys that it has already, because it answers for slots.
+//!
+//! Read `desk` (who may work here), `service`, `helper`, then `wire`.
+
+mod desk;
+mod helper;
+mod limited;
+mod service;
+mod wire;
+
+pub use desk::Desk;
+pub use helper::{Ask, RemoteHelper};
+pub(crate) use limited::keep_for_next;
+pub(crate) use service::RangeService;

@@ -1,0 +1,188 @@
+//! Asks other workers for the objects of a store, over gRPC.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use async_trait::async_trait;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status, Streaming};
+use tresor_proto::trace;
+use tresor_proto::v1;
+use tresor_proto::v1::objects_client::ObjectsClient;
+use tresor_storage::backend::{BackendError, Listed, Pieces, Relay, Wanted};
+
+use super::found;
+use crate::port::LeaseId;
+use crate::wire::some_id;
+
+/// Workers that reach a store, for the job with a lease. Clones are the same.
+#[derive(Clone)]
+pub(crate) struct RemoteRelay {
+    lease: LeaseId,
+    store: u16,
+    ways: Arc<[Way]>,
+    /// The way that answered last.
+    best: Arc<AtomicUsize>,
+}
+
+struct Way {
+    worker: String,
+    client: ObjectsClient<Channel>,
+}
+
+fn silent(operation: &'static str, name: &str, why: String) -> BackendError {
+    BackendError::Unavailable(operation, name.to_owned(), why.into())
+}
+
+fn carried<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    trace::carry_in(&mut request);
+    request
+}
+
+impl RemoteRelay {
+    /// `ways` are workers by name. None if there are none.
+    pub(crate) fn new(lease: LeaseId, store: u16, ways: impl Iterator<Item = (String, Channel)>) -> Option<Self> {
+        let ways = ways.map(|(worker, channel)| Way {
+            worker,
+            client: ObjectsClient::new(channel),
+        });
+        let ways: Arc<[Way]> = ways.collect();
+        (!ways.is_empty()).then(|| Self {
+            lease,
+            store,
+            ways,
+            best: Arc::default(),
+        })
+    }
+
+    fn object(&self, name: &str) -> v1::ObjectRequest {
+        v1::ObjectRequest {
+            lease: some_id(self.lease),
+            store: self.store.into(),
+            name: name.to_owned(),
+        }
+    }
+
+    /// Asks one worker after another, until one answers.
+    async fn ask<T, R>(
+        &self,
+        (operation, name): (&'static str, &str),
+        ask: impl Fn(ObjectsClient<Channel>) -> R + Send + Sync,
+    ) -> Result<T, BackendError>
+    where
+        R: Future<Output = Result<Response<T>, Status>> + Send,
+        T: Send,
+    {
+        let first = self.best.load(Ordering::Relaxed);
+        let mut why = String::new();
+        for turn in 0..self.ways.len() {
+            let at = (first + turn) % self.ways.len();
+            let way = &self.ways[at];
+            match ask(way.client.clone()).await {
+                Ok(answer) => {
+                    self.best.store(at, Ordering::Relaxed);
+                    return Ok(answer.into_inner());
+                }
+                Err(status) => why = format!("worker {} passes nothing on: {}", way.worker, status.message()),
+            }
+        }
+        Err(silent(operation, name, why))
+    }
+}
+
+/// The length that a first piece says, or why there is none.
+fn length_of(name: &str, wanted: &Wanted, first: &v1::ObjectPiece) -> Result<u64, BackendError> {
+    match (first.found.as_str(), wanted) {
+        (found::THERE, _) => Ok(first.length),
+        (found::MISSING, _) => Err(BackendError::NotFound(name.to_owned())),
+        (found::SHORT, Wanted::Range(range)) => Err(BackendError::Range(name.to_owned(), range.end)),
+        (found::LARGE, Wanted::Whole(max)) => Err(BackendError::TooLarge(name.to_owned(), first.length, *max as u64)),
+        (other, _) => Err(silent("read", name, format!("a worker answered {other:?}"))),
+    }
+}
+
+#[async_trait]
+impl Relay for RemoteRelay {
+    async fn read(&self, name: &str, wanted: Wanted) -> Result<Pieces, BackendError> {
+        let (max, range) = match &wanted {
+            // 0 would mean the range.
+            Wanted::Whole(max) => ((*max).max(1) as u64, 0..0),
+            Wanted::Range(range) => (0, range.clone()),
+        };
+        let message = v1::ObjectReadRequest {
+            object: Some(self.object(name)),
+            max,
+            start: range.start,
+            end: range.end,
+        };
+        let asking = self.ask(("read", name), |mut client| {
+            let request = carried(message.clone());
+            async move { client.read(request).await }
+        });
+        let mut pieces = asking.await?;
+        let first = pieces.message().await;
+        let first = first.map_err(|status| silent("read", name, status.message().to_owned()))?;
+        let length = length_of(name, &wanted, &first.unwrap_or_default())?;
+        let name = name.to_owned();
+        let pieces = pieces
+            .map_ok(|piece| piece.data)
+            .map_err(move |status| silent("read", &name, status.message().to_owned()));
+        Ok(Pieces {
+            length,
+            pieces: pieces.boxed(),
+        })
+    }
+
+    async fn length(&self, name: &str) -> Result<u64, BackendError> {
+        let object = self.object(name);
+        let asking = self.ask(("read", name), |mut client| {
+            let request = carried(object.clone());
+            async move { client.length(request).await }
+        });
+        length_of(name, &Wanted::Whole(usize::MAX), &asking.await?)
+    }
+
+    fn list(&self, prefix: &str) -> BoxStream<'static, Result<Listed, BackendError>> {
+        let (relay, prefix) = (self.clone(), prefix.to_owned());
+        let begun = async move {
+            let object = relay.object(&prefix);
+            let asking = relay.ask(("list", &prefix), |mut client| {
+                let request = carried(object.clone());
+                async move { client.list(request).await }
+            });
+            let messages = asking.await?;
+            Ok::<_, BackendError>(listed(messages, prefix))
+        };
+        stream::once(begun).try_flatten().boxed()
+    }
+}
+
+type Names = Streaming<v1::ObjectNames>;
+
+fn listed(messages: Names, prefix: String) -> impl Stream<Item = Result<Listed, BackendError>> {
+    let batches = stream::try_unfold(Some(messages), move |messages| more_names(messages, prefix.clone()));
+    let names = batches.map_ok(|names| {
+        let names = names.into_iter().map(|found| Listed {
+            name: found.name,
+            length: found.length,
+        });
+        stream::iter(names.map(Ok::<_, BackendError>))
+    });
+    names.try_flatten()
+}
+
+/// The next names, and what comes after them. ◆ A listing that was interrupted is an error, and not a short list.
+async fn more_names(
+    messages: Option<Names>,
+    prefix: String,
+) -> Result<Option<(Vec<v1::ObjectName>, Option<Names>)>, BackendError> {
+    let Some(mut messages) = messages else { return Ok(None) };
+    match messages.message().await {
+        Ok(Some(batch)) => Ok(Some((batch.names, (!batch.end).then_some(messages)))),
+        Ok(None) => Err(silent("list", &prefix, String::from("the list was interrupted"))),
+        Err(status) => Err(silent("list", &prefix, status.message().to_owned())),
+    }
+}

@@ -1,0 +1,467 @@
+//! Follows the slot map. It accepts newly granted slots, makes their entries from the store, and gives up slots that moved away.
+//!
+//! Each step needs the one before:
+//! 1. Release slots whose data are no longer continuous. After that no call about them is running.
+//! 2. ◆ Drop their old entries durably. The database then says that they are incomplete.
+//! 3. Hold the new grants. From now on the worker answers for their ids, with `new` if the rebuild has not reached them yet.
+//! 4. Start the rebuild. Its list of packs is made after the grant, here or by another owner. So a pack is in the list, or it was
+//!    put later. In the second case its entries are inserted here, because its session learns of the grant, or its commit is refused.
+//!
+//! If a vault cannot be opened, or its database accepts nothing, the others do not wait for it. Its inserts are
+//! answered as not kept. When it works again, its slots are filled from a new list of packs.
+//!
+//! ◆ If a database was made again, it answers nothing under the earlier grants. Sessions have inserted entries there that it
+//! does not have any more. So the worker asks the log to grant all slots again ([`VaultSource::renew`]). The slots of all
+//! vaults start empty then, because the log knows slots but no databases.
+//!
+//! The worker reads each new list of packs as soon as the log has it. Until then its databases answer `new` to sessions that know the list.
+
+mod databases;
+mod source;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tresor_proto::damage::Damage;
+use tresor_storage::index::Stamp;
+use tresor_storage::index::slot::SlotSet;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::{VaultId, WorkerId};
+
+pub(crate) use self::source::VaultSource;
+use super::checkpoints::{self, Checkpoints};
+use super::kept::Kept;
+use super::lists::Lists;
+use super::map::{Grant, SlotMap};
+use super::owner::{OwnedVault, Owner};
+use super::peers::Peers;
+use super::rebuild::Work;
+use super::view::{View, Views};
+use crate::job_error::JobError;
+use crate::port::{CallError, Life};
+use crate::vaults::SlotVault;
+
+/// How long to wait before what failed is tried again.
+pub(super) const AGAIN: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5000 });
+/// How long the store of a vault may take to be opened: a few reads. The map is not followed meanwhile.
+const OPENING: Duration = Duration::from_secs(10);
+/// Stores that are opened at once.
+const OPENING_AT_ONCE: usize = 16;
+/// How often slots that are another's are dropped, and databases asked that took nothing whether they do again.
+const UPKEEP: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 60 });
+/// How long a database that was made again stays, even if it is damaged again. The time doubles with each try. Each try grants
+/// all of this worker's slots again, and every backup has to ask them again. So a bad disk must not keep backups from ending.
+const REMADE: Duration = UPKEEP;
+const REMADE_MAX: Duration = Duration::from_secs(3600);
+
+pub(crate) struct KeeperContext {
+    pub(crate) me: WorkerId,
+    /// Where the databases are: one folder for each vault.
+    pub folder: PathBuf,
+    pub(crate) owner: Owner,
+    pub(crate) peers: Arc<Peers>,
+    pub lists: Arc<Lists>,
+    pub kept: Arc<Kept>,
+    pub vaults: Arc<dyn VaultSource>,
+}
+
+/// Why the map could not be followed; it is tried again.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeeperError {
+    #[error("ask for the vaults whose chunks are answered for")]
+    Vaults(#[source] CallError),
+    #[error("ask for new grants of slots whose index was made anew")]
+    Renew(#[source] CallError),
+    #[error("open the index of vault {vault}")]
+    Open { vault: VaultId, source: JobError },
+    #[error("read the newest list of packs of vault {vault}")]
+    List { vault: VaultId, source: JobError },
+    #[error("drop slots from the index of vault {vault}")]
+    Index {
+        vault: VaultId,
+        source: tresor_storage::index::IndexError,
+    },
+}
+
+/// A vault of which entries are kept.
+struct Open {
+    owned: Arc<OwnedVault>,
+    vault: SlotVault,
+    /// The damage that verifies found, from the last question to the log. The worker asks again when the log knows more.
+    damage: Arc<Damage>,
+    stamp: Stamp,
+    /// Packs were put that nobody inserted here, after what other workers listed: it lists them by itself.
+    lists_alone: bool,
+    /// The worker does not answer from this database. It may lack granted slots because its disk is full, or it was damaged and made again a moment ago.
+    is_shut: bool,
+    /// There was space when it took nothing last.
+    is_stuck: bool,
+    rebuild: Option<Rebuild>,
+    /// Lent to the task that writes checkpoints while one does.
+    checkpoints: Arc<tokio::sync::Mutex<Checkpoints>>,
+    writing: Option<AbortOnDropHandle<()>>,
+}
+
+struct Rebuild {
+    slots: SlotSet,
+    cancel: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+/// One task owns the databases.
+pub(crate) struct Keeper {
+    context: KeeperContext,
+    life: Option<Life>,
+    /// The life that last used the databases before this process. Databases that this process has not opened yet are in the state that this life left.
+    left_by: Option<Life>,
+    /// Vaults that this process has opened, and which life their databases name.
+    opened: BTreeMap<VaultId, Option<Life>>,
+    /// Vaults of which nothing can be kept: their stores are beyond reach, or could not be opened.
+    unkept: BTreeSet<VaultId>,
+    /// The databases that lack something without a note for the next process.
+    unnoted: BTreeSet<VaultId>,
+    vaults_seen: Option<u64>,
+    /// When vaults that could not be opened are tried again.
+    reopen: Option<Instant>,
+    /// How long after the next time that they cannot.
+    reopen_wait: Duration,
+    open: BTreeMap<VaultId, Open>,
+    /// Vaults whose databases were made anew, and by which map: nothing of them is answered under its grants.
+    anew: BTreeMap<VaultId, u64>,
+    /// Vaults whose databases were damaged while they were open, and when that was last.
+    damaged: BTreeMap<VaultId, (Instant, Duration)>,
+    /// A rebuild has ended: there may be slots that came meanwhile.
+    rebuilt: Arc<Notify>,
+}
+
+/// How long a database stays that is made anew after one which was to stay for `before`.
+fn stays_after(before: Option<Duration>) -> Duration {
+    before.map_or(REMADE, |before| (before * 2).min(REMADE_MAX))
+}
+
+fn lineage(mine: &[(u16, Grant)]) -> BTreeMap<u16, u64> {
+    mine.iter().map(|(slot, grant)| (*slot, grant.since)).collect()
+}
+
+impl Keeper {
+    pub(crate) fn new(context: KeeperContext) -> Self {
+        Self {
+            left_by: context.kept.life(),
+            context,
+            life: None,
+            opened: BTreeMap::new(),
+            unkept: BTreeSet::new(),
+            unnoted: BTreeSet::new(),
+            vaults_seen: None,
+            reopen: None,
+            reopen_wait: AGAIN,
+            open: BTreeMap::new(),
+            anew: BTreeMap::new(),
+            damaged: BTreeMap::new(),
+            rebuilt: Arc::default(),
+        }
+    }
+
+    pub(crate) async fn run(mut self, mut views: Views, stop: CancellationToken) {
+        let mut again: Option<Instant> = None;
+        let mut upkeep = Instant::now() + UPKEEP;
+        let mut checkpoints = Instant::now() + checkpoints::EVERY;
+        loop {
+            let wake = [again, self.reopen, Some(upkeep), Some(checkpoints)];
+            let wake = wake.into_iter().flatten().min().expect("two are always there");
+            tokio::select! {
+                () = views.changed() => {}
+                () = self.rebuilt.notified() => {}
+                () = self.context.owner.damaged() => {}
+                () = sleep_until(wake) => {}
+                () = stop.cancelled() => break,
+            }
+            let view = views.latest();
+            again = None;
+            self.close_damaged().await;
+            let is_upkeep = Instant::now() >= upkeep;
+            if is_upkeep {
+                self.refill().await;
+            }
+            if let Err(error) = self.follow(&view).await {
+                tracing::warn!(
+                    error = chain(&error),
+                    "could not take over all granted slots of the index yet"
+                );
+                again = Some(Instant::now() + AGAIN);
+            }
+            let now = Instant::now();
+            if is_upkeep {
+                upkeep = now + UPKEEP;
+                if let Err(error) = self.upkeep(&view).await {
+                    tracing::warn!(
+                        error = chain(&error),
+                        "could not drop slots that belong to other workers yet"
+                    );
+                }
+            }
+            if now >= checkpoints {
+                checkpoints = now + checkpoints::EVERY;
+                self.write_checkpoints(&view);
+            }
+        }
+        self.context.owner.release_all().await;
+        for (id, open) in std::mem::take(&mut self.open) {
+            self.close(id, open).await;
+        }
+    }
+
+    async fn follow(&mut self, view: &View) -> Result<(), KeeperError> {
+        if self.reopen.is_some_and(|at| Instant::now() >= at) {
+            (self.reopen, self.vaults_seen) = (None, None);
+        }
+        let Some(life) = view.life else { return Ok(()) };
+        if self.life != Some(life) {
+            // Slots of an earlier life are granted again, or to somebody else.
+            self.context.owner.release_all().await;
+            self.vaults_seen = None;
+        }
+        let mine: Vec<(u16, Grant)> = view.map.of(self.context.me, life).collect();
+        self.context.peers.keep(&view.map.owners);
+        if mine.is_empty() && self.open.is_empty() {
+            // A worker without slots hears of no vaults. It asks for them again with its first slot.
+            self.vaults_seen = None;
+            self.context.owner.install(&view.map, &mine).await;
+            return Ok(());
+        }
+        // A vault that cannot be opened must not delay the others.
+        let mut not_open = Ok(());
+        if self.vaults_seen != Some(view.vaults) || self.life != Some(life) {
+            not_open = self.open_vaults(life, view.map.version).await?;
+            self.adopt(life).await;
+            // The log may have taken all slots away since this map. Then the worker heard of no vault.
+            let is_told = !self.open.is_empty() || !self.unkept.is_empty();
+            self.vaults_seen = is_told.then_some(view.vaults);
+        }
+        let not_renewed = self.renew(life, view.map.version, &mine).await;
+        let lineage = lineage(&mine);
+        let mut fresh: BTreeMap<VaultId, BTreeMap<u64, SlotSet>> = BTreeMap::new();
+        let mut released = SlotSet::default();
+        for (id, open) in self.answering() {
+            let has: BTreeMap<u16, u64> = open
+                .owned
+                .index()
+                .rocks()
+                .slots()
+                .into_iter()
+                .map(|(slot, row)| (slot, row.since))
+                .collect();
+            for (slot, since) in &lineage {
+                if has.get(slot) != Some(since) {
+                    released.insert(*slot);
+                    fresh.entry(id).or_default().entry(*since).or_default().insert(*slot);
+                }
+            }
+        }
+        if !released.is_empty() {
+            self.context.owner.release(&released).await;
+        }
+        for (id, begun) in fresh {
+            let open = self.open.get_mut(&id).expect("it was just there");
+            // Its results would belong to the former grants, and would be ignored.
+            let is_again = |rebuild: &mut Rebuild| {
+                begun
+                    .values()
+                    .any(|slots| !slots.intersection(&rebuild.slots).is_empty())
+            };
+            if let Some(rebuild) = open.rebuild.take_if(is_again) {
+                rebuild.end().await;
+            }
+            for (since, slots) in begun {
+                let began = self.open[&id].owned.index().begin_slots(&slots, since).await;
+                if let Err(error) = began {
+                    // ◆ It may have entries of slots that belonged to another worker meanwhile.
+                    self.shut(id, &error).await;
+                    break;
+                }
+            }
+        }
+        // ◆ Accept inserts only now. Earlier ones would have been dropped together with the slots' old entries.
+        for (id, open) in self.answering() {
+            self.context.owner.open(id, Arc::clone(&open.owned));
+        }
+        self.tell_unkept().await;
+        self.context.owner.install(&view.map, &mine).await;
+        self.rebuild(&view.map, &lineage).await;
+        not_renewed.and(not_open)
+    }
+
+    /// Open databases from which slots may be answered.
+    fn answering(&self) -> impl Iterator<Item = (VaultId, &Open)> {
+        let answers = |(id, open): &(&VaultId, &Open)| !open.is_shut && !self.anew.contains_key(*id);
+        self.open.iter().filter(answers).map(|(id, open)| (*id, open))
+    }
+
+    /// Sees to it that databases which were made anew come under grants that begin afresh.
+    async fn renew(&mut self, life: Life, version: u64, mine: &[(u16, Grant)]) -> Result<(), KeeperError> {
+        if mine.is_empty() {
+            // This life has no grants yet, so it may continue what the former one had.
+            return Ok(());
+        }
+        let mut wants_grants = false;
+        for (id, made) in self.anew.clone() {
+            if mine.iter().any(|(_, grant)| grant.since <= made) {
+                wants_grants = true;
+                continue;
+            }
+            if let Some(open) = self.open.get(&id) {
+                // Write this only now. If the process ends earlier, the next one finds that the database belongs to nobody, and asks again.
+                match open.owned.index().rocks().set_life(life.0).await {
+                    Ok(()) => {
+                        self.opened.insert(id, Some(life));
+                    }
+                    Err(error) => self.shut(id, &error).await,
+                }
+            }
+            self.anew.remove(&id);
+        }
+        if wants_grants {
+            tracing::info!(
+                "built an index of slots again; asking for new grants, because its earlier answers no longer count"
+            );
+            let renewed = self.context.vaults.renew(life, version).await;
+            renewed.map_err(KeeperError::Renew)?;
+        }
+        Ok(())
+    }
+
+    /// Sees to it that every slot that is incomplete is being made.
+    async fn rebuild(&mut self, map: &SlotMap, lineage: &BTreeMap<u16, u64>) {
+        for (id, open) in self.open.iter_mut().filter(|(_, open)| !open.is_shut) {
+            let incomplete: SlotSet = open
+                .owned
+                .index()
+                .rocks()
+                .slots()
+                .into_iter()
+                .filter(|(slot, row)| !row.complete && lineage.get(slot) == Some(&row.since))
+                .map(|(slot, _)| slot)
+                .collect();
+            if let Some(rebuild) = &open.rebuild {
+                // A rebuild that is still needed goes on. Later changes follow after it.
+                if !rebuild.task.is_finished() && rebuild.slots.is_subset(&incomplete) {
+                    continue;
+                }
+                open.rebuild.take().expect("there is one").end().await;
+            }
+            if incomplete.is_empty() {
+                continue;
+            }
+            let work = Work {
+                vault_id: *id,
+                vault: open.vault.clone(),
+                owned: Arc::clone(&open.owned),
+                damage: Arc::clone(&open.damage),
+                filling: open.owned.index().rocks().filling(&incomplete),
+                map: map.clone(),
+                lists_alone: open.lists_alone,
+                me: self.context.me,
+                peers: Arc::clone(&self.context.peers),
+                lists: Arc::clone(&self.context.lists),
+            };
+            let cancel = CancellationToken::new();
+            let stopped = cancel.clone();
+            let rebuilt = Arc::clone(&self.rebuilt);
+            let task = tokio::spawn(async move {
+                tokio::select! {
+                    () = work.run() => rebuilt.notify_one(),
+                    () = stopped.cancelled() => {}
+                }
+            });
+            open.rebuild = Some(Rebuild {
+                slots: incomplete,
+                cancel,
+                task,
+            });
+        }
+    }
+
+    /// Begins to write the checkpoints that are due, beside everything else.
+    fn write_checkpoints(&mut self, view: &View) {
+        let Some(life) = view.life.filter(|life| self.life == Some(*life)) else {
+            return;
+        };
+        let mine: Vec<(u16, Grant)> = view.map.of(self.context.me, life).collect();
+        let epoch = mine.iter().map(|(_, grant)| grant.epoch).max().unwrap_or(0);
+        let slots: SlotSet = mine.into_iter().map(|(slot, _)| slot).collect();
+        for (id, open) in self.open.iter_mut().filter(|(_, open)| !open.is_shut) {
+            if open.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
+                continue;
+            }
+            let (id, vault, owned) = (*id, open.vault.clone(), Arc::clone(&open.owned));
+            let (checkpoints, slots) = (Arc::clone(&open.checkpoints), slots.clone());
+            open.writing = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+                let mut checkpoints = checkpoints.lock().await;
+                match Box::pin(checkpoints.write_due(&vault.limited(), &owned, &slots, epoch)).await {
+                    Ok(0) => {}
+                    Ok(written) => tracing::info!(vault = %id, written, "wrote checkpoints of slots"),
+                    Err(error) => {
+                        tracing::warn!(vault = %id, error = chain(&error), "could not write checkpoints of slots yet");
+                    }
+                }
+            })));
+        }
+    }
+
+    /// Drops what is another's since a while.
+    async fn upkeep(&mut self, view: &View) -> Result<(), KeeperError> {
+        let Some(life) = view.life.filter(|life| self.life == Some(*life)) else {
+            return Ok(());
+        };
+        let mine: SlotSet = view.map.of(self.context.me, life).map(|(slot, _)| slot).collect();
+        self.note_life().await;
+        let mut done = Ok(());
+        for (id, open) in self.open.iter().filter(|(_, open)| !open.is_shut) {
+            let rocks = open.owned.index().rocks();
+            let has: SlotSet = rocks.slots().into_iter().map(|(slot, _)| slot).collect();
+            let others = has.difference(&mine);
+            if !others.is_empty()
+                && let Err(source) = rocks.drop_slots(&others).await
+            {
+                open.owned.note(&source);
+                done = Err(KeeperError::Index { vault: *id, source });
+            }
+        }
+        done
+    }
+}
+
+impl Rebuild {
+    async fn end(self) {
+        self.cancel.cancel();
+        // The task may have panicked. Then start its work again.
+        let _ = self.task.await;
+    }
+}
+
+/// Where a worker's databases of slots are.
+pub(crate) fn folder(worker: &Path) -> PathBuf {
+    worker.join("slots")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_that_is_damaged_again_and_again_is_made_anew_ever_more_seldom() {
+        let stays: Vec<Duration> =
+            std::iter::successors(Some(stays_after(None)), |before| Some(stays_after(Some(*before))))
+                .take(20)
+                .collect();
+        assert_eq!(stays[..3], [REMADE, REMADE * 2, REMADE * 4]);
+        assert_eq!(stays[19], REMADE_MAX);
+    }
+}

@@ -1,0 +1,240 @@
+//! The shared chunk index. It has 4096 slots, and one worker answers for each, so that all workers find each other's chunks.
+//!
+//! ```text
+//! a session ▸ router ▸ batch ▸ peers ─┬─▸ owner (this process) ▸ a database for each vault
+//!                                     └─▸ remote ▸ (gRPC, mutual TLS) ▸ service ▸ owner (another worker)
+//! coordinators ▸ watch ▸ view ▸ keeper: takes grants ▸ drops ▸ holds ▸ rebuilds from the store
+//! ```
+//! The log says who answers for a slot, and numbers each grant (`map`). An answer is worth something only while its grant counts. A
+//! commit names the slots on which it relies, and the log refuses it if one of them was granted again. So an owner that is dead,
+//! cut off, paused or wrong costs duplicates or another question, but never data. Read `map`, `owner`, `keeper`, then `router`.
+
+mod batch;
+mod checkpoints;
+mod keeper;
+mod kept;
+mod lists;
+#[doc(hidden)]
+pub mod measured;
+mod numbers;
+mod owner;
+mod peer;
+pub(crate) mod peers;
+mod rebuild;
+mod remote;
+mod reservations;
+mod router;
+mod serve;
+mod service;
+pub(crate) mod view;
+pub mod watch;
+pub mod wire;
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;
+
+pub(crate) use tresor_worker_lease::revoked;
+pub(crate) use tresor_worker_lease::slot_map as map;
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::watch::Sender;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::service::Routes;
+use tresor_proto::tls::SharedIdentity;
+use tresor_proto::v1::objects_server::ObjectsServer;
+use tresor_proto::v1::parts_server::PartsServer;
+use tresor_storage::ids::ClusterId;
+use tresor_vocabulary::ids::{VaultId, WorkerId};
+
+pub use map::IndexUse;
+pub use numbers::{IndexNumbers, Numbers};
+pub use router::{Routed, StandsOn};
+pub use serve::ServeError;
+pub use serve::{Listen, PORT, own_host};
+
+use crate::backup::Effort;
+use crate::blocking::lock;
+use crate::helpers::{Desk, RangeService};
+use crate::job_error::NoMap;
+use crate::port::{Coordinator, Life};
+use crate::relay::RelayService;
+use crate::vaults::Vaults;
+use keeper::{Keeper, KeeperContext};
+use kept::Kept;
+use lists::Lists;
+use owner::Owner;
+use peers::{Peers, TlsDial};
+use revoked::Revoked;
+use view::{View, Views};
+
+/// How long a job waits to hear who answers for the index. It comes with the first answer of a coordinator.
+const FIRST_MAP: Duration = Duration::from_secs(20);
+
+/// How a worker takes part.
+#[derive(Debug, Clone)]
+pub struct SlotsConfig {
+    /// Who it is.
+    pub identity: SharedIdentity,
+    /// Where it answers for slots; none: it answers for none, and asks others.
+    pub listen: Option<Listen>,
+}
+
+/// What slots have in common with jobs.
+#[derive(Clone)]
+pub struct Works {
+    pub coordinator: Arc<dyn Coordinator>,
+    pub vaults: Arc<Vaults>,
+    pub desk: Desk,
+    /// How much of the machine the reading of a range uses.
+    pub effort: Effort,
+}
+
+/// What a worker has to do with the index in shares.
+pub struct Slots {
+    views: Sender<View>,
+    peers: Arc<Peers>,
+    kept: Arc<Kept>,
+    pub dial: TlsDial,
+    revoked: Revoked,
+    serves: Option<String>,
+    owner: Owner,
+    works: Works,
+    /// What runs for the present life.
+    watching: Mutex<Option<AbortOnDropHandle<()>>>,
+}
+
+impl Slots {
+    /// Starts to answer for slots, if this worker does that, and to receive the map and the limits. The tasks are in `tasks`, and end with `stop`.
+    /// Its listener also offers `services`.
+    pub async fn start(
+        config: &SlotsConfig,
+        folder: &Path,
+        works: Works,
+        services: Routes,
+        tasks: &mut JoinSet<()>,
+        stop: &CancellationToken,
+    ) -> Result<Self, ServeError> {
+        let me = WorkerId(config.identity.current().name().id);
+        let folder = keeper::folder(folder);
+        let revoked = Revoked::default();
+        let lists = Arc::new(Lists::default());
+        let owner = Owner::new(Arc::clone(&lists));
+        let dial = TlsDial {
+            identity: config.identity.clone(),
+            revoked: revoked.clone(),
+        };
+        let peers = Arc::new(Peers::new(me, owner.clone(), Box::new(dial.clone())));
+        let (sender, receiver) = tokio::sync::watch::channel(View::default());
+        let kept = Arc::new(Kept::open(&folder));
+        let mut serves = None;
+        if let Some(listen) = &config.listen {
+            crate::files::make_folder(&folder).map_err(ServeError::Folder)?;
+            let ranges = RangeService {
+                works: works.clone(),
+                peers: Arc::clone(&peers),
+                views: Views::new(receiver.clone()),
+                callers: revoked.clone(),
+            };
+            let relay = RelayService::new(works.clone(), Views::new(receiver.clone()), revoked.clone());
+            let served = serve::start(
+                listen,
+                &config.identity,
+                owner.clone(),
+                services
+                    .add_service(PartsServer::new(ranges))
+                    .add_service(ObjectsServer::new(relay)),
+                revoked.clone(),
+                tasks,
+                stop,
+            )
+            .await?;
+            serves = Some(served);
+            let keeper = Keeper::new(KeeperContext {
+                me,
+                folder,
+                owner: owner.clone(),
+                peers: Arc::clone(&peers),
+                lists,
+                kept: Arc::clone(&kept),
+                vaults: Arc::new(works.clone()),
+            });
+            tasks.spawn(keeper.run(Views::new(receiver), stop.clone()));
+        }
+        Ok(Self {
+            views: sender,
+            peers,
+            kept,
+            dial,
+            revoked,
+            serves,
+            owner,
+            works,
+            watching: Mutex::default(),
+        })
+    }
+
+    /// Where it answers.
+    pub fn serves(&self) -> Option<&str> {
+        self.serves.as_deref()
+    }
+
+    /// Workers that the cluster has removed, as far as this one has heard.
+    pub fn removed(&self) -> Vec<u64> {
+        self.revoked.all()
+    }
+
+    /// This worker's answers as an owner, and its entries. None if it answers for no slots.
+    pub fn numbers(&self) -> Option<Numbers> {
+        self.serves.as_ref().map(|_| self.owner.numbers())
+    }
+
+    /// The life to name when a new one registers.
+    pub fn kept_life(&self) -> Option<Life> {
+        self.serves.as_ref().and_then(|_| self.kept.life())
+    }
+
+    /// A life was registered: what concerns it is followed from now on.
+    pub fn begin(&self, life: Life) {
+        let (views, revoked) = (self.views.clone(), self.revoked.clone());
+        let heard = move |update| watch::take(&views, &revoked, life, update);
+        let (coordinator, limits) = (
+            Arc::clone(&self.works.coordinator),
+            Arc::clone(&self.works.vaults.limits),
+        );
+        let following = watch::follow(coordinator, life, limits, heard);
+        *lock(&self.watching) = Some(AbortOnDropHandle::new(tokio::spawn(following)));
+    }
+
+    /// The life is over.
+    pub fn end(&self) {
+        *lock(&self.watching) = None;
+        self.views.send_modify(|view| view.life = None);
+    }
+
+    /// The index of a vault, where workers answer for it; none while nobody does, and each keeps its own.
+    ///
+    /// # Errors
+    /// [`NoMap`] if no coordinator has said in time who answers.
+    pub async fn routed(&self, vault: VaultId, cluster: ClusterId) -> Result<Option<Routed>, NoMap> {
+        let mut receiver = self.views.subscribe();
+        let heard = receiver.wait_for(|view| view.life.is_some());
+        match tokio::time::timeout(FIRST_MAP, heard).await {
+            Ok(Ok(_)) => {}
+            _ => return Err(NoMap),
+        }
+        let routed = self.routed_later(vault, cluster);
+        Ok(Some(routed).filter(|_| !receiver.borrow().map.is_empty()))
+    }
+
+    /// The index of a vault, for a reader who does not know yet who answers for it. It finds nothing before that is known, and says so.
+    pub fn routed_later(&self, vault: VaultId, cluster: ClusterId) -> Routed {
+        let views = Views::new(self.views.subscribe());
+        Routed::new(vault, cluster, Arc::clone(&self.peers), views)
+    }
+}

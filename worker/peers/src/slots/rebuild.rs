@@ -1,0 +1,150 @@
+//! Makes the entries of newly granted slots from the store. It reads checkpoints, and the footers of packs that no checkpoint has.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+use tresor_proto::damage::Damage;
+use tresor_storage::ids::Location;
+use tresor_storage::index::ChunkIndex as _;
+use tresor_storage::index::rebuild::PackList;
+use tresor_storage::index::rebuild::slots::{SlotReport, rebuild_slots};
+use tresor_storage::index::rocks::Filling;
+use tresor_storage::vault::Vault;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::{VaultId, WorkerId};
+
+use super::keeper::AGAIN;
+use super::lists::Lists;
+use super::map::SlotMap;
+use super::owner::OwnedVault;
+use super::peers::Peers;
+use crate::damage::frame_of;
+use crate::error::cause;
+use crate::index;
+use crate::vaults::SlotVault;
+
+/// One rebuild: slots of a vault.
+pub(super) struct Work {
+    pub(super) vault_id: VaultId,
+    pub(super) vault: SlotVault,
+    pub(super) owned: Arc<OwnedVault>,
+    pub(super) damage: Arc<Damage>,
+    /// ◆ Given out before any list is made. If somebody reports later that a pack was not kept here, this loses the right to call the slots complete.
+    pub(super) filling: Filling,
+    pub(super) map: SlotMap,
+    /// A list that was made for the grant may be older than packs that were not kept here.
+    pub(super) lists_alone: bool,
+    pub(super) me: WorkerId,
+    pub(super) peers: Arc<Peers>,
+    pub(super) lists: Arc<Lists>,
+}
+
+impl Work {
+    pub(super) async fn run(self) {
+        let began = Instant::now();
+        let mut wait = AGAIN;
+        loop {
+            match Box::pin(self.once()).await {
+                Ok(report) => {
+                    tracing::info!(
+                        vault = %self.vault_id,
+                        slots = self.filling.slots().len(),
+                        entries = report.checkpoint_entries + report.read.entries,
+                        checkpoints = report.checkpoints_read,
+                        footers = report.read.footers_read,
+                        took_ms = began.elapsed().as_millis(),
+                        "slots of the index are complete"
+                    );
+                    return;
+                }
+                Err(error) => {
+                    if let tresor_storage::Error::Index(error) = cause(&error) {
+                        self.owned.cannot(error).await;
+                    }
+                    tracing::warn!(
+                        vault = %self.vault_id,
+                        error = chain(&error),
+                        "cannot read slots of the index from the store yet; their missing chunks count as new"
+                    );
+                    tokio::time::sleep(wait).await;
+                    wait = (wait * 2).min(AGAIN * 12);
+                }
+            }
+        }
+    }
+
+    async fn once(&self) -> Result<SlotReport, tresor_storage::Error> {
+        let vault = self.vault.limited();
+        let list = self.list(&vault).await?;
+        // Record these packs before their entries arrive, as with inserts. They belong to the latest sessions, so an older state
+        // of the store would not have them. Sessions of different clusters have no order, and those of this cluster came last.
+        let cluster = self.owned.cluster;
+        let (mut ours, mut others) = (VecDeque::new(), VecDeque::new());
+        for (pack, _) in list.iter() {
+            let latest = if pack.writer.cluster == cluster {
+                &mut ours
+            } else {
+                &mut others
+            };
+            latest.push_back(pack);
+            if latest.len() > index::WITNESSES {
+                latest.pop_front();
+            }
+        }
+        let latest = if ours.is_empty() { others } else { ours };
+        self.owned.index().witness(latest).await?;
+        self.learn_damage().await?;
+        let damaged = |at: &Location| self.damage.names(frame_of(at));
+        let by = self.owned.index().list();
+        let dead = |pack| index::is_gone(by.as_deref(), pack);
+        let report = rebuild_slots(&vault, &self.filling, &list, &dead, &damaged, &mut |_| {}).await?;
+        self.filling.complete().await?;
+        Ok(report)
+    }
+
+    /// Damage that other owners noted. No checkpoint contains these notes, and they disappear with their owner. The log
+    /// knows what verifies found. So these are only findings of rebuilds, and those for which the log had no room.
+    async fn learn_damage(&self) -> Result<(), tresor_storage::Error> {
+        let cluster = self.owned.cluster;
+        for owner in self.map.owners.iter().filter(|owner| owner.worker != self.me) {
+            let Some(peer) = self.peers.of(owner) else { continue };
+            match peer.damage(self.vault_id, cluster).await {
+                Ok(noted) => {
+                    for (pack, frame) in noted {
+                        self.owned.index().add_damage(pack, frame).await?;
+                    }
+                }
+                Err(error) => {
+                    tracing::info!(worker = owner.name, %error, "could not get the list of damage from another worker");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The list of the vault's packs, made after the newest grant: by one owner of those that were granted something with it.
+    async fn list(&self, vault: &Vault) -> Result<PackList, tresor_storage::Error> {
+        let wave = self.map.version;
+        let lister = self.map.lister(wave).filter(|_| !self.lists_alone);
+        if let Some(lister) = lister.filter(|lister| lister.worker != self.me)
+            && let Some(peer) = self.peers.of(lister)
+        {
+            match peer.packs(self.vault_id, wave).await {
+                Ok(bytes) => match PackList::decode(&bytes) {
+                    Ok(list) => return Ok(list),
+                    Err(error) => {
+                        tracing::warn!(worker = lister.name, %error, "cannot read a list of packs; listing them here");
+                    }
+                },
+                Err(error) => {
+                    tracing::info!(worker = lister.name, %error, "another worker has no list of packs; listing them here");
+                }
+            }
+        }
+        let making = self.lists.begin(self.vault_id, wave);
+        let list = PackList::list(vault).await?;
+        making.made(list.encode().into());
+        Ok(list)
+    }
+}

@@ -1,0 +1,565 @@
+//! The index of a vault, as a session uses it. It asks for each id where the map says.
+//!
+//! It guarantees the following:
+//! 1. Nothing here fails a backup. If an owner is away, or no longer holds a slot, the ids count as new.
+//! 2. For each slot it remembers the *oldest* grant that answered `known`, accepted an insert, or said that it finds the entry itself. ◆ A commit names these
+//!    slots, and counts only if none of them was granted again. The session first asks again for slots that moved ([`Routed::moved`], [`Routed::ask_again`]).
+//! 3. ◆ An insert is sent until it is acknowledged. If the owner does not accept it within a few seconds, sending goes on beside the backup. The commit waits
+//!    for it for a limited time, and names the slots that never accepted. If an owner says that it cannot keep an entry, it has to find the entry itself.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tracing::Instrument as _;
+use tresor_storage::bounds::INDEX_BATCH;
+use tresor_storage::ids::{ChunkId, ClusterId, Location, PackId};
+use tresor_storage::index::slot::{SlotSet, slot_of};
+use tresor_storage::index::{Answer, ChunkIndex, IndexError, IndexSession};
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::{VaultId, WorkerId, random_bytes};
+
+use super::batch::Batcher;
+use super::map::IndexUse;
+use super::map::{SlotMap, SlotOwner};
+use super::peer::{PeerError, SlotPeer};
+use super::peers::Peers;
+use super::view::Views;
+use super::wire::{Asked, Changed, EPOCHS_MAX, IDS_MAX};
+use crate::backup::Shares;
+use crate::blocking::lock;
+
+/// How long an answer or a change may take, whoever is asked. This process's own disk may hang, too. Unit tests count duplicates, so no stall may end a call there.
+const LOOKUP: Duration = Duration::from_secs(if cfg!(test) { 180 } else { 3 });
+const CHANGE: Duration = Duration::from_secs(if cfg!(test) { 180 } else { 10 });
+/// How long an insert holds up its pack: an owner that lost its connection is there again by then.
+const INSERT_PATIENCE: Duration = Duration::from_secs(3);
+/// The same while earlier packs are still waited for: their owner is late, and the others answer in less.
+const INSERT_PATIENCE_LATE: Duration = Duration::from_millis(200);
+/// Between two tries of an insert.
+const INSERT_PAUSE: Duration = Duration::from_millis(250);
+/// How long to try an insert in total. This is longer than a dead owner's lease and the next grant of its slots.
+const INSERT_TIME: Duration = Duration::from_secs(120);
+/// How soon owners are asked again where something is.
+const LOCATE_PAUSE: Duration = Duration::from_secs(1);
+/// How long to wait for a map that the log has and this worker lacks. It comes within a second, unless there is no coordinator.
+const NEWS: Duration = Duration::from_secs(15);
+/// Inserts that go on beside the backup. More wait: each holds the entries of a pack, some 100 KB.
+const INSERTS_BESIDE: usize = 256;
+
+/// What answers to one reader of a session stand on.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StandsOn {
+    /// By slot, the oldest grant that answered `known` or an insert.
+    pub(crate) epochs: BTreeMap<u16, u64>,
+    /// Slots that did not take an insert.
+    pub missing: SlotSet,
+}
+
+impl StandsOn {
+    /// ◆ Answers are noted in the order of their arrival, and that of a former owner may come last. Its grant is the one to remember.
+    fn note(&mut self, slot: u16, epoch: u64) {
+        let oldest = self.epochs.entry(slot).or_insert(epoch);
+        *oldest = (*oldest).min(epoch);
+    }
+
+    /// Slots that were granted anew since they answered: their ids are to be asked for again.
+    fn moved(&self, map: &SlotMap) -> SlotSet {
+        let is_moved = |slot: u16, epoch: u64| map.grant(slot).is_none_or(|grant| grant.epoch != epoch);
+        let moved = self.epochs.iter().filter(|(slot, epoch)| is_moved(**slot, **epoch));
+        moved.map(|(slot, _)| *slot).collect()
+    }
+}
+
+struct Shared {
+    vault: VaultId,
+    cluster: ClusterId,
+    peers: Arc<Peers>,
+    views: Views,
+    /// The number under which new chunks are reserved. Two workers that read for one session have different ones.
+    holder: u64,
+    used: Mutex<StandsOn>,
+}
+
+/// Who gathers for an owner: for which session, and where the owner is.
+type Gathering = (IndexSession, SlotOwner, Batcher);
+/// The index of a vault, for one session. Clones share what it remembers.
+#[derive(Clone)]
+pub struct Routed {
+    shared: Arc<Shared>,
+    batchers: Arc<Mutex<HashMap<WorkerId, Gathering>>>,
+    inserts: Arc<tokio::sync::Mutex<JoinSet<()>>>,
+    /// How long to wait for owners that cannot say where something is.
+    patience: Duration,
+}
+
+impl Routed {
+    pub fn new(vault: VaultId, cluster: ClusterId, peers: Arc<Peers>, views: Views) -> Self {
+        Self {
+            shared: Arc::new(Shared {
+                vault,
+                cluster,
+                peers,
+                views,
+                // Use 63 random bits except zero, so that nobody else reserves under this number.
+                holder: u64::from_be_bytes(random_bytes()) | 1,
+                used: Mutex::default(),
+            }),
+            batchers: Arc::default(),
+            inserts: Arc::default(),
+            patience: Duration::ZERO,
+        }
+    }
+
+    /// For somebody who looks for a piece, and waits so long if owners are away. Their slots get others meanwhile.
+    pub fn waiting(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    /// What a commit says now; none while slots have moved.
+    pub fn index_use(&self) -> Option<IndexUse> {
+        let (map, used) = (self.shared.views.map(), lock(&self.shared.used));
+        used.moved(&map).is_empty().then(|| IndexUse {
+            slots: used.epochs.keys().copied().collect(),
+            version: map.version,
+            missing: used.missing.clone(),
+        })
+    }
+
+    /// The slots on which this reader relies so far, for the worker that commits. Each has the oldest grant that
+    /// answered. Also those that did not accept an insert.
+    pub(crate) fn stands_on(&self) -> StandsOn {
+        lock(&self.shared.used).clone()
+    }
+
+    /// ◆ Takes over the answers that another reader of the session got. Returns when this worker's map is as new as
+    /// those answers, or after a while. Otherwise a newer grant would look like an old one.
+    pub async fn take_over(&self, other: &StandsOn) {
+        if let Some(newest) = other.epochs.values().max() {
+            let mut views = self.shared.views.clone();
+            let _ = tokio::time::timeout(NEWS, views.newer_than(newest.saturating_sub(1))).await;
+        }
+        let mut used = lock(&self.shared.used);
+        for (slot, epoch) in &other.epochs {
+            used.note(*slot, *epoch);
+        }
+        used.missing = used.missing.union(&other.missing);
+    }
+
+    fn batcher(&self, owner: &SlotOwner, session: IndexSession) -> Batcher {
+        let mut batchers = lock(&self.batchers);
+        // A worker that restarted may have another address.
+        if let Some((of, at, batcher)) = batchers.get(&owner.worker)
+            && *of == session
+            && at == owner
+        {
+            return batcher.clone();
+        }
+        let (shared, to) = (Arc::clone(&self.shared), owner.clone());
+        let batcher = Batcher::new(move |asked| {
+            let (shared, to) = (Arc::clone(&shared), to.clone());
+            async move { shared.look_up(&to, session, asked).await }
+        });
+        batchers.insert(owner.worker, (session, owner.clone(), batcher.clone()));
+        batcher
+    }
+
+    /// Returns when the owners have accepted it. If some have not after a few seconds, sending goes on in the background.
+    async fn insert_at_owners(&self, session: IndexSession, entries: Vec<(ChunkId, Location)>, are_whole: bool) {
+        let shared = Arc::clone(&self.shared);
+        let mut work = tokio::spawn(async move { shared.insert(session, entries, are_whole).await }.in_current_span());
+        let is_late = {
+            let mut inserts = self.inserts.lock().await;
+            while inserts.try_join_next().is_some() {}
+            !inserts.is_empty()
+        };
+        let patience = if is_late { INSERT_PATIENCE_LATE } else { INSERT_PATIENCE };
+        if tokio::time::timeout(patience, &mut work).await.is_ok() {
+            return;
+        }
+        if !is_late {
+            tracing::warn!(vault = %self.shared.vault, "some workers have not accepted the index entries of a pack yet; sending them again while the backup goes on");
+        }
+        let mut inserts = self.inserts.lock().await;
+        while inserts.len() >= INSERTS_BESIDE {
+            inserts.join_next().await;
+        }
+        inserts.spawn(async move {
+            let _ = work.await;
+        });
+    }
+}
+
+impl Shared {
+    /// One question to one owner; whatever is wrong makes its ids new.
+    async fn look_up(&self, owner: &SlotOwner, session: IndexSession, asked: Vec<Asked>) -> Vec<Option<Answer>> {
+        let count = asked.len();
+        let Some(peer) = self.peers.of(owner) else {
+            return vec![None; count];
+        };
+        match within(LOOKUP, peer.lookup(self.vault, session, asked.clone(), self.holder)).await {
+            Ok(answers) => {
+                self.peers.resume(owner.worker);
+                let mut used = lock(&self.used);
+                for (asked, answer) in asked.iter().zip(&answers) {
+                    if let Some(Answer::Known(_)) = answer {
+                        used.note(slot_of(&asked.id), asked.epoch);
+                    }
+                }
+                answers
+            }
+            Err(error) => {
+                self.note_failure(owner, &error);
+                vec![None; count]
+            }
+        }
+    }
+
+    fn note_failure(&self, owner: &SlotOwner, error: &PeerError) {
+        let is_news = match error {
+            PeerError::Unreachable(_) => self.peers.suspend(owner.worker),
+            _ => true,
+        };
+        if is_news {
+            tracing::warn!(worker = owner.name, vault = %self.vault, %error, "some slots of the index do not answer, so their chunks count as new");
+        }
+    }
+
+    /// Groups the ids by owner. Leaves out ids whose slots have none.
+    fn by_owner<T>(map: &SlotMap, of: impl Iterator<Item = (ChunkId, T)>) -> BTreeMap<usize, Vec<(Asked, T)>> {
+        let mut groups: BTreeMap<usize, Vec<(Asked, T)>> = BTreeMap::new();
+        for (id, what) in of {
+            if let Some(grant) = map.grant_of(&id) {
+                let asked = Asked { id, epoch: grant.epoch };
+                groups.entry(grant.owner).or_default().push((asked, what));
+            }
+        }
+        groups
+    }
+
+    /// Sends entries until each is acknowledged under the grant that is then in force; what is not, in the end, is noted.
+    async fn insert(&self, session: IndexSession, entries: Vec<(ChunkId, Location)>, are_whole: bool) {
+        let began = Instant::now();
+        let mut left = entries;
+        let mut is_first = are_whole;
+        loop {
+            let map = self.views.map();
+            let whole_at = if is_first { map.version } else { 0 };
+            left = self.insert_once(&map, session, left, whole_at).await;
+            // A slot that lacks entries is made again, however many it lacks.
+            left.retain(|(id, _)| !lock(&self.used).missing.contains(slot_of(id)));
+            if left.is_empty() {
+                return;
+            }
+            if began.elapsed() >= INSERT_TIME {
+                break;
+            }
+            is_first = false;
+            // A newer grant explains why the slot was not held, or will explain it.
+            let mut views = self.views.clone();
+            tokio::select! {
+                () = views.newer_than(map.version) => {}
+                () = sleep(INSERT_PAUSE) => {}
+            }
+        }
+        tracing::warn!(vault = %self.vault, count = left.len(), "some workers did not accept index entries; their slots will be built again");
+        let mut used = lock(&self.used);
+        for (id, _) in &left {
+            used.missing.insert(slot_of(id));
+        }
+    }
+
+    /// One try; returns what was not taken.
+    async fn insert_once(
+        &self,
+        map: &SlotMap,
+        session: IndexSession,
+        entries: Vec<(ChunkId, Location)>,
+        whole_at: u64,
+    ) -> Vec<(ChunkId, Location)> {
+        let mut left = Vec::new();
+        let mut sends = Vec::new();
+        for (id, at) in &entries {
+            if map.grant_of(id).is_none() {
+                left.push((*id, *at));
+            }
+        }
+        for (owner, group) in Self::by_owner(map, entries.into_iter()) {
+            let owner = &map.owners[owner];
+            let batches = batches(group, IDS_MAX);
+            // A pack whose entries are in several messages is complete in none of them.
+            let whole_at = if batches.len() == 1 { whole_at } else { 0 };
+            for batch in batches {
+                sends.push(async move {
+                    let done = match self.peers.of(owner) {
+                        Some(peer) => within(CHANGE, peer.insert(self.vault, session, batch.clone(), whole_at)).await,
+                        None => Err(PeerError::Unreachable(String::from("it did not answer a moment ago"))),
+                    };
+                    (owner, batch, done)
+                });
+            }
+        }
+        for (owner, batch, done) in futures::future::join_all(sends).await {
+            match done {
+                Ok(changed) => {
+                    self.peers.resume(owner.worker);
+                    let mut used = lock(&self.used);
+                    for ((asked, at), changed) in batch.into_iter().zip(changed) {
+                        match changed {
+                            Changed::Taken => used.note(slot_of(&asked.id), asked.epoch),
+                            Changed::Otherwise | Changed::NotHeld => left.push((asked.id, at)),
+                            // ◆ The owner finds the pack in the store. But the owner at the time of the commit may have
+                            // listed the packs before this one was put.
+                            Changed::NotKept => used.note(slot_of(&asked.id), asked.epoch),
+                            Changed::NotNoted => {
+                                used.missing.insert(slot_of(&asked.id));
+                            }
+                        }
+                    }
+                }
+                Err(error) => {
+                    self.note_failure(owner, &error);
+                    left.extend(batch.into_iter().map(|(asked, at)| (asked.id, at)));
+                }
+            }
+        }
+        left
+    }
+
+    async fn at_all<T, F, R>(&self, what: &'static str, call: F) -> Vec<T>
+    where
+        F: Fn(Arc<dyn SlotPeer>) -> R,
+        R: Future<Output = Result<T, PeerError>>,
+    {
+        let map = self.views.map();
+        let calls = map.owners.iter().filter_map(|owner| {
+            let call = call(self.peers.of(owner)?);
+            Some(async move { (owner, within(CHANGE, call).await) })
+        });
+        let mut all = Vec::new();
+        for (owner, done) in futures::future::join_all(calls).await {
+            match done {
+                Ok(done) => all.push(done),
+                Err(error) => {
+                    self.note_failure(owner, &error);
+                    tracing::warn!(worker = owner.name, vault = %self.vault, %error, what, "an owner of slots did not do it");
+                }
+            }
+        }
+        all
+    }
+}
+
+/// A call that ends.
+async fn within<T>(time: Duration, call: impl Future<Output = Result<T, PeerError>>) -> Result<T, PeerError> {
+    tokio::time::timeout(time, call)
+        .await
+        .unwrap_or_else(|_| Err(PeerError::Unreachable(format!("nothing within {} s", time.as_secs()))))
+}
+
+/// Splits into messages: so many ids, and so many different grants.
+fn batches<T: Copy>(all: Vec<(Asked, T)>, ids_max: usize) -> Vec<Vec<(Asked, T)>> {
+    let mut batches: Vec<Vec<(Asked, T)>> = Vec::new();
+    let mut epochs: Vec<u64> = Vec::new();
+    for one in all {
+        let is_new = !epochs.contains(&one.0.epoch);
+        let is_full = batches
+            .last()
+            .is_none_or(|batch| batch.len() >= ids_max || (is_new && epochs.len() >= EPOCHS_MAX));
+        if is_full {
+            batches.push(Vec::new());
+            epochs.clear();
+        }
+        if !epochs.contains(&one.0.epoch) {
+            epochs.push(one.0.epoch);
+        }
+        batches.last_mut().expect("there is one").push(one);
+    }
+    batches
+}
+
+#[async_trait]
+impl Shares for Routed {
+    fn moved(&self) -> SlotSet {
+        let map = self.shared.views.map();
+        lock(&self.shared.used).moved(&map)
+    }
+
+    async fn news(&self) {
+        let wait = async {
+            let mut views = self.shared.views.clone();
+            while self.moved().is_empty() {
+                views.newer_than(self.shared.views.map().version).await;
+            }
+        };
+        let _ = tokio::time::timeout(NEWS, wait).await;
+    }
+
+    fn ask_again(&self, slots: &SlotSet) {
+        let mut used = lock(&self.shared.used);
+        for slot in slots.iter() {
+            used.epochs.remove(&slot);
+        }
+    }
+
+    async fn insert_some(&self, session: IndexSession, entries: &[(ChunkId, Location)]) {
+        self.insert_at_owners(session, entries.to_vec(), false).await;
+    }
+
+    async fn settle(&self) {
+        let mut inserts = self.inserts.lock().await;
+        while inserts.join_next().await.is_some() {}
+    }
+}
+
+impl Routed {
+    /// What the owners find, for readers. None: nobody can say.
+    async fn find(&self, ids: &[ChunkId]) -> Vec<Option<Answer>> {
+        let shared = &self.shared;
+        let map = shared.views.map();
+        let mut found = vec![None; ids.len()];
+        let all = ids.iter().enumerate().map(|(at, id)| (*id, at));
+        for (owner, group) in Shared::by_owner(&map, all) {
+            let owner = &map.owners[owner];
+            let Some(peer) = shared.peers.of(owner) else { continue };
+            for batch in batches(group, INDEX_BATCH) {
+                let asked = batch.iter().map(|(asked, _)| *asked).collect();
+                match within(LOOKUP, peer.locate(shared.vault, shared.cluster, asked)).await {
+                    Ok(answers) => {
+                        for ((_, at), answer) in batch.into_iter().zip(answers) {
+                            found[at] = answer;
+                        }
+                    }
+                    Err(error) => shared.note_failure(owner, &error),
+                }
+            }
+        }
+        found
+    }
+}
+
+fn place_of(answer: Answer) -> Option<Location> {
+    match answer {
+        Answer::Known(at) => Some(at),
+        Answer::New | Answer::Reserved => None,
+    }
+}
+
+fn unreachable(why: &str) -> IndexError {
+    IndexError::database("ask the owners of its slots", Kind::Retry, why)
+}
+
+#[async_trait]
+impl ChunkIndex for Routed {
+    async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError> {
+        let map = self.shared.views.map();
+        let mut answers = vec![Answer::New; ids.len()];
+        let all = ids.iter().enumerate().map(|(at, id)| (*id, at));
+        let asks = Shared::by_owner(&map, all).into_iter().flat_map(|(owner, group)| {
+            let batcher = self.batcher(&map.owners[owner], session);
+            batches(group, INDEX_BATCH).into_iter().map(move |batch| {
+                let batcher = batcher.clone();
+                async move {
+                    let asked = batch.iter().map(|(asked, _)| *asked).collect();
+                    (batcher.ask(asked).await, batch)
+                }
+            })
+        });
+        for (found, batch) in futures::future::join_all(asks.collect::<Vec<_>>()).await {
+            for ((_, at), answer) in batch.into_iter().zip(found) {
+                answers[at] = answer.unwrap_or(Answer::New);
+            }
+        }
+        Ok(answers)
+    }
+
+    /// All entries of the packs that they name.
+    async fn insert(&self, session: IndexSession, entries: &[(ChunkId, Location)]) -> Result<(), IndexError> {
+        self.insert_at_owners(session, entries.to_vec(), true).await;
+        Ok(())
+    }
+
+    async fn mark_lost(&self, entries: &[(ChunkId, Location)]) -> Result<(), IndexError> {
+        let shared = &self.shared;
+        let map = shared.views.map();
+        let mut is_whole = entries.iter().all(|(id, _)| map.grant_of(id).is_some());
+        for (owner, group) in Shared::by_owner(&map, entries.iter().copied()) {
+            let owner = &map.owners[owner];
+            for batch in batches(group, IDS_MAX) {
+                let marked = match shared.peers.of(owner) {
+                    Some(peer) => within(CHANGE, peer.mark_lost(shared.vault, shared.cluster, batch)).await,
+                    None => Err(PeerError::Unreachable(String::new())),
+                };
+                is_whole &= marked.is_ok_and(|all| !all.contains(&Changed::NotHeld));
+            }
+        }
+        if is_whole {
+            Ok(())
+        } else {
+            Err(unreachable("not all of them noted the lost data"))
+        }
+    }
+
+    async fn locate(&self, ids: &[ChunkId]) -> Result<Vec<Option<Location>>, IndexError> {
+        let began = Instant::now();
+        loop {
+            let found: Option<Vec<Answer>> = self.find(ids).await.into_iter().collect();
+            match found {
+                Some(found) => return Ok(found.into_iter().map(place_of).collect()),
+                None if began.elapsed() < self.patience => sleep(LOCATE_PAUSE).await,
+                None => return Err(unreachable("some of them cannot say yet where other copies are")),
+            }
+        }
+    }
+
+    /// Noted at every owner that answers, because every session asks all of them for it.
+    async fn add_damage(&self, pack: PackId, frame_offset: Option<u32>) -> Result<(), IndexError> {
+        let shared = &self.shared;
+        let noted = shared.at_all("note damage", |peer| {
+            let (vault, cluster) = (shared.vault, shared.cluster);
+            async move { peer.add_damage(vault, cluster, vec![(pack, frame_offset)]).await }
+        });
+        if noted.await.is_empty() {
+            return Err(unreachable("none of them noted damage"));
+        }
+        Ok(())
+    }
+
+    async fn damage(&self) -> Result<Vec<(PackId, Option<u32>)>, IndexError> {
+        let shared = &self.shared;
+        let noted = shared.at_all("tell known damage", |peer| {
+            let (vault, cluster) = (shared.vault, shared.cluster);
+            async move { peer.damage(vault, cluster).await }
+        });
+        let mut all: Vec<_> = noted.await.into_iter().flatten().collect();
+        all.sort_unstable();
+        all.dedup();
+        Ok(all)
+    }
+
+    async fn count(&self) -> Result<u64, IndexError> {
+        let shared = &self.shared;
+        let counted = shared.at_all("count entries", |peer| {
+            let (vault, cluster) = (shared.vault, shared.cluster);
+            async move { peer.count(vault, cluster).await }
+        });
+        Ok(counted.await.into_iter().sum())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_all_grants_that_answered_for_a_slot_the_oldest_is_remembered_in_whatever_order_they_are_heard() {
+        let mut used = StandsOn::default();
+        for (slot, epoch) in [(1, 9), (1, 5), (1, 7), (2, 5), (2, 9)] {
+            used.note(slot, epoch);
+        }
+        assert_eq!(used.epochs, BTreeMap::from([(1, 5), (2, 5)]));
+    }
+}

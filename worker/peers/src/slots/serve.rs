@@ -1,0 +1,165 @@
+//! Listens for other workers.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tresor_proto::tls::{Acceptor, SharedIdentity, VerifyError, http2};
+use tresor_proto::trace;
+use tresor_proto::v1::slots_server::SlotsServer;
+
+use super::owner::Owner;
+use super::revoked::Revoked;
+use super::service::SlotService;
+use super::wire::MESSAGE_MAX;
+use crate::control::ControlError;
+use crate::listener::bind;
+
+/// Where workers listen for each other, unless they are told otherwise.
+pub const PORT: u16 = 7422;
+
+/// Where to listen, and what others are told.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listen {
+    /// The port; none: [`PORT`], or any that is free when it is taken.
+    pub port: Option<u16>,
+    /// The host at which others reach it: a name, or an address.
+    pub host: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    #[error("could not listen for other workers on port {port}")]
+    Listen { port: u16, source: io::Error },
+    #[error("could not prepare TLS for other workers")]
+    Tls(#[source] VerifyError),
+    #[error(transparent)]
+    Folder(ControlError),
+}
+
+/// The host under which other machines reach this one. It follows from the way to the coordinators (`HOST:PORT`). None
+/// if the system knows no way to any of them. This looks up names, and sends nothing else.
+///
+/// A coordinator on this machine is reached over loopback, also by its name if `/etc/hosts` says `127.0.1.1`, as on
+/// Debian. Other machines would find themselves there. So coordinators elsewhere count first, and then the name, which
+/// means this machine to all others. A loopback number means that the whole cluster is on one machine.
+pub fn own_host(coordinators: &[String]) -> Option<String> {
+    host_towards(coordinators, |address| Some(local_address(address)?.ip()))
+}
+
+fn host_towards(coordinators: &[String], seen_by: impl Fn(&str) -> Option<IpAddr>) -> Option<String> {
+    let mut beside = None;
+    for address in coordinators {
+        match seen_by(address) {
+            Some(ip) if !ip.is_loopback() => return Some(ip.to_string()),
+            Some(ip) => beside = beside.or(Some((address, ip))),
+            None => {}
+        }
+    }
+    let (address, ip) = beside?;
+    let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
+    let is_number = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    Some(if is_number { ip.to_string() } else { host.to_owned() })
+}
+
+/// The address of this host as `towards` would see it: what the system would send from. Nothing is sent.
+fn local_address(towards: &str) -> Option<SocketAddr> {
+    use std::net::ToSocketAddrs as _;
+    let to = towards.to_socket_addrs().ok()?.next()?;
+    let any: SocketAddr = match to.ip() {
+        IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    };
+    let socket = UdpSocket::bind(any).ok()?;
+    socket.connect(to).ok()?;
+    socket.local_addr().ok()
+}
+
+/// Listens; returns what others are told.
+pub(super) async fn start(
+    listen: &Listen,
+    identity: &SharedIdentity,
+    owner: Owner,
+    services: Routes,
+    callers: Revoked,
+    tasks: &mut JoinSet<()>,
+    stop: &CancellationToken,
+) -> Result<String, ServeError> {
+    let port = listen.port.unwrap_or(PORT);
+    let listener = match bind(port).await {
+        Err(error) if listen.port.is_none() && error.kind() == io::ErrorKind::AddrInUse => {
+            tracing::warn!(
+                port,
+                "another process uses the port, so this worker answers others on a free port"
+            );
+            bind(0).await
+        }
+        listener => listener,
+    };
+    let failed = |source| ServeError::Listen { port, source };
+    let listener = listener.map_err(failed)?;
+    let port = listener.local_addr().map_err(failed)?.port();
+    let acceptor = Acceptor::new(identity, Arc::new(callers.clone())).map_err(ServeError::Tls)?;
+    let service = SlotsServer::new(SlotService { owner, callers })
+        .max_decoding_message_size(MESSAGE_MAX)
+        .max_encoding_message_size(MESSAGE_MAX);
+    let server = http2::server()
+        .trace_fn(|request| trace::call(request.headers(), request.uri().path()))
+        .add_routes(services.add_service(service));
+    let stopped = stop.clone().cancelled_owned();
+    tasks.spawn(async move {
+        if let Err(error) = server
+            .serve_with_incoming_shutdown(acceptor.incoming(listener), stopped)
+            .await
+        {
+            tracing::error!(%error, "this worker no longer answers other workers");
+        }
+    });
+    let host = match listen.host.parse() {
+        Ok(IpAddr::V6(address)) => format!("[{address}]"),
+        _ => listen.host.clone(),
+    };
+    tracing::info!(port, host, "this worker answers other workers");
+    Ok(format!("{host}:{port}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As the first of three hosts has it: its own name stands for loopback.
+    fn on_c1(address: &str) -> Option<IpAddr> {
+        match address {
+            "c1.example:7420" | "127.0.0.1:7420" | "127.9.9.1:7420" => Some(Ipv4Addr::LOCALHOST.into()),
+            "[::1]:7420" => Some(Ipv6Addr::LOCALHOST.into()),
+            "c2.example:7420" => Some(Ipv4Addr::new(192, 0, 2, 1).into()),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn a_worker_beside_a_coordinator_tells_others_no_address_of_loopback() {
+        let host = |addresses: &[&str]| {
+            let addresses: Vec<String> = addresses.iter().map(|address| (*address).to_owned()).collect();
+            host_towards(&addresses, on_c1)
+        };
+        let elsewhere = Some(String::from("192.0.2.1"));
+        assert_eq!(host(&["c1.example:7420", "c2.example:7420"]), elsewhere);
+        assert_eq!(host(&["127.0.0.1:7420", "c2.example:7420"]), elsewhere);
+        // The others are away, or there are none.
+        let named = Some(String::from("c1.example"));
+        assert_eq!(host(&["c1.example:7420", "c3.example:7420"]), named);
+        assert_eq!(host(&["c1.example:7420"]), named);
+        assert_eq!(host(&["c3.example:7420"]), None);
+    }
+
+    #[test]
+    fn a_cluster_on_one_machine_is_found_on_loopback() {
+        let host = |address: &str| host_towards(&[address.to_owned()], on_c1);
+        assert_eq!(host("127.9.9.1:7420"), Some(String::from("127.0.0.1")));
+        assert_eq!(host("[::1]:7420"), Some(String::from("::1")));
+    }
+}

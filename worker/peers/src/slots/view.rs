@@ -1,0 +1,58 @@
+//! The newest slot map that this process knows.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::map::SlotMap;
+use crate::port::Life;
+
+#[derive(Debug, Clone)]
+pub struct View {
+    pub life: Option<Life>,
+    pub map: Arc<SlotMap>,
+    /// Grows when vaults were added, claimed or removed.
+    pub vaults: u64,
+}
+
+impl Default for View {
+    fn default() -> Self {
+        Self {
+            life: None,
+            map: Arc::new(SlotMap::empty()),
+            vaults: 0,
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Views(watch::Receiver<View>);
+
+impl Views {
+    pub fn new(views: watch::Receiver<View>) -> Self {
+        Self(views)
+    }
+
+    pub fn map(&self) -> Arc<SlotMap> {
+        Arc::clone(&self.0.borrow().map)
+    }
+
+    /// The newest view, marked as seen.
+    pub(crate) fn latest(&mut self) -> View {
+        self.0.borrow_and_update().clone()
+    }
+
+    /// Waits for a view that was not seen; for ever, when none will come.
+    pub async fn changed(&mut self) {
+        if self.0.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits for a map with a newer grant.
+    pub(crate) async fn newer_than(&mut self, version: u64) {
+        if self.0.wait_for(|view| view.map.version > version).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Finds out for heartbeats which disks on this host are unfinished, because a restore in place did not end.
+//!
+//! Such a disk may be on a server that is gone, and then every look at it hangs. So a beat waits only a moment, and no look begins while an earlier one hangs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tresor_proto::v1;
+use tresor_vocabulary::ids::PointId;
+
+use crate::blocking::alone;
+use crate::unfinished::{Entry, Unfinished};
+
+/// How long a beat waits for one answer. A lease lasts thirty times as long.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// Disks that a beat names, the oldest first. A path may have 4 KiB.
+const DISKS_MAX: usize = 64;
+
+/// Looks at the worker's notes of unfinished disks, and at the disks.
+#[derive(Debug, Default)]
+pub(crate) struct Looks {
+    notes: Caller,
+    disks: Caller,
+}
+
+impl Looks {
+    /// The disks of a list that are still unfinished. A disk that does not answer counts as its note says.
+    pub(crate) async fn disks(&self, list: Unfinished) -> Vec<v1::UnfinishedDisk> {
+        let notes = list.clone();
+        let mut found = self.notes.call(move || notes.noted()).await.unwrap_or_default();
+        if !found.is_empty() {
+            found = self.disks.call(move || list.all()).await.unwrap_or(found);
+        }
+        found.into_iter().filter_map(message).take(DISKS_MAX).collect()
+    }
+}
+
+/// Makes calls that may hang, one at a time.
+#[derive(Debug, Default)]
+struct Caller {
+    turn: Arc<Mutex<()>>,
+}
+
+impl Caller {
+    /// The answer of a call. None if this call takes too long, or if an earlier one still hangs.
+    async fn call<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+        let turn = Arc::clone(&self.turn).try_lock_owned().ok()?;
+        let call = alone(move || {
+            let _turn = turn;
+            call()
+        });
+        timeout(PATIENCE, call).await.ok()?.ok()
+    }
+}
+
+fn message(entry: Entry) -> Option<v1::UnfinishedDisk> {
+    let point: PointId = entry.mark.point.parse().ok()?;
+    Some(v1::UnfinishedDisk {
+        point: point.0.to_vec().into(),
+        format: entry.format_to_name().unwrap_or_default().to_owned(),
+        path: entry.path,
+        item: entry.item,
+        disk: entry.disk,
+        since: entry.mark.since,
+    })
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use rustix::fs::{CWD, FileType, Mode, mknodat};
+    use tresor_storage::chunk::IdKeys;
+    use tresor_storage::keys::Keyring;
+
+    use super::*;
+    use crate::unfinished::Mark;
+
+    #[tokio::test]
+    async fn a_disk_that_does_not_answer_is_told_by_its_note_and_only_one_look_hangs() {
+        let home = tempfile::tempdir().unwrap();
+        let (looks, list) = (Looks::default(), Unfinished::of(home.path()));
+        assert_eq!(looks.disks(list.clone()).await, []);
+        // Opening a pipe hangs until somebody writes to it, as opening a file hangs whose server is gone.
+        let pipe = home.path().join("web.raw");
+        mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+        let entry = Entry {
+            mark: Mark::new(PointId([7; 16]), &IdKeys::new(&Keyring::generate())),
+            path: pipe.display().to_string(),
+            format: String::from("qcow2"),
+            disk: String::from("vda"),
+            item: String::from("web"),
+        };
+        list.enter(&entry, b"edges").unwrap();
+        let expected = message(entry).unwrap();
+        assert_eq!(expected.point, [7; 16].as_slice());
+        assert_eq!(expected.format, "qcow2", "the path tells another format");
+        for _ in 0..2 {
+            assert_eq!(looks.disks(list.clone()).await, std::slice::from_ref(&expected));
+            assert!(looks.disks.turn.try_lock().is_err(), "the first look still hangs");
+        }
+        // The look ends.
+        drop(std::fs::File::options().write(true).open(&pipe).unwrap());
+        let _turn = looks.disks.turn.lock().await;
+    }
+}

@@ -1,0 +1,661 @@
+//! Opens the vaults for a worker's jobs, as their leases say, and checks each vault against its lease.
+//!
+//! Three checks protect a vault. Its header must have the BLAKE3 hash that the log knows, the lease's secret must open
+//! its keys, and every writer first looks at the claims. Keys are only in memory, in the jobs that received them.
+//!
+//! Jobs of one vault share its store, with the store's limits, and its index. Usually the workers answer for the index
+//! together ([`crate::slots`]). If nobody does, this worker has its own chunk index in `index/<vault id>` of its
+//! folder. Then several workers may write to the vault under the same claim, each with its own index. That costs
+//! duplicates, but never data: an index believes itself as long as the packs that *it* took exist ([`crate::index`]),
+//! and a new index finds the packs of all workers. An index closes when no job has used it for a while.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use futures::future::join;
+use tokio::time::Instant;
+use tracing::Instrument as _;
+use tresor_proto::damage::Damage;
+use tresor_proto::v1;
+use tresor_storage::FormatError;
+use tresor_storage::backend::{
+    Backend, BackendError, Copies, Counters, KnownPacks, Lifecycle, Member, OpenStore, Traffic,
+};
+use tresor_storage::chunk::Profile;
+use tresor_storage::index::{ByList, ChunkIndex, IndexError, Stamp};
+use tresor_storage::keys::{ObjectHash, Opened, Unlock};
+use tresor_storage::tasks::finished;
+use tresor_storage::throttle::Pace;
+use tresor_storage::vault::claim::ListedClaim;
+use tresor_storage::vault::create::open_header;
+use tresor_storage::vault::header::Header;
+use tresor_storage::vault::revisions::{open_keys, open_keys_in, read_revisions};
+use tresor_storage::vault::{Vault, VaultReader, names};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::counts::Requests;
+use tresor_vocabulary::ids::{JobId, VaultId, hex};
+
+use super::job_error::JobError;
+use super::places::{Places, Reach};
+use super::port::{LeaseVault, StoreRoom};
+use super::unfinished_disks::Looks;
+use crate::blocking::{alone, blocking, lock};
+use crate::control::ControlError;
+use crate::control::catalogue::is_damage;
+use crate::control::lists::{KnownList, LogLists};
+use crate::error::cause;
+use crate::files;
+use crate::home::Stores;
+use crate::index::{self, LocalIndex, OpenError, Relying};
+use crate::limits::Limits;
+use crate::slots::IndexNumbers;
+use crate::unfinished::Unfinished;
+
+/// How long a job waits to learn whether an open folder is still at its URL.
+const FOLDER_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// How long an unused index stays open. Opening one takes some requests and tens of milliseconds, and keeping one takes some hundred megabytes.
+const IDLE: Duration = Duration::from_secs(300);
+/// How often to try to open an index that the last job of an earlier claim has just released, and the pause between the tries.
+const LOCK_TRIES: u32 = 20;
+const LOCK_PAUSE: Duration = Duration::from_millis(100);
+
+/// The metrics of the stores that a worker opens.
+pub trait StoreMetrics: Send + Sync {
+    /// Starts to report the requests to a store.
+    fn add_store(&self, url: &str, counters: &Arc<Counters>);
+    /// The free and the total bytes of a store, if it is a directory that was measured.
+    fn room(&self, url: &str) -> Option<(u64, u64)>;
+}
+
+/// What the jobs of a worker share of their vaults.
+pub struct Vaults {
+    stores: Arc<dyn Stores>,
+    reach: Reach,
+    folder: PathBuf,
+    pub limits: Arc<Limits>,
+    entries: Mutex<BTreeMap<VaultId, Arc<Entry>>>,
+    metrics: Arc<dyn StoreMetrics>,
+    looks: Looks,
+}
+
+#[derive(Default)]
+struct Entry {
+    /// By their URLs in leases.
+    stores: Mutex<BTreeMap<String, OpenStore>>,
+    /// Which packs they have, if the vault has several.
+    known: Arc<KnownPacks>,
+    /// The entries of the log since which that is known.
+    known_since: Mutex<BTreeMap<u16, u64>>,
+    /// Locked while the index is opened: who comes meanwhile waits for that one.
+    index: Arc<tokio::sync::Mutex<SharedIndex>>,
+}
+
+#[derive(Default)]
+struct SharedIndex {
+    open: Option<(Stamp, Arc<LocalIndex>)>,
+    idle_since: Option<Instant>,
+}
+
+pub struct JobVault {
+    /// Its store's URL, in one spelling.
+    pub url: String,
+    pub header: Header,
+    /// The BLAKE3 of `vault.pb`.
+    pub header_hash: [u8; 32],
+    pub keys: Opened,
+    /// Stores of a vault with several whose key revisions were all known when the keys were opened.
+    pub keyed_by: BTreeSet<u16>,
+    pub vault: Arc<Vault>,
+    pub damage: Arc<Damage>,
+    /// What the log knows of its lists of packs.
+    pub lists: LogLists,
+    meter: Meter,
+    entry: Arc<Entry>,
+}
+
+#[derive(Clone)]
+pub(crate) struct SlotVault {
+    /// The store for small objects. It waits for no limit, so that grants are followed at once.
+    pub vault: Arc<Vault>,
+    limited: Arc<dyn Fn() -> Arc<Vault> + Send + Sync>,
+}
+
+impl SlotVault {
+    /// `limited` makes the same vault within the limits of its store and of this worker.
+    pub(crate) fn new(vault: Arc<Vault>, limited: impl Fn() -> Arc<Vault> + Send + Sync + 'static) -> Self {
+        Self {
+            vault,
+            limited: Arc::new(limited),
+        }
+    }
+
+    /// The store for large reads and writes. Drop it when they have ended, because until then a share of the store's limits is kept for it.
+    pub(crate) fn limited(&self) -> Arc<Vault> {
+        (self.limited)()
+    }
+}
+
+/// Counts the requests of one job to the stores of its vault: what they were asked by all jobs, and what before this one.
+#[derive(Debug, Clone)]
+pub struct Meter(Vec<(Arc<Counters>, Traffic)>);
+
+impl Meter {
+    fn begin(stores: Vec<Arc<Counters>>) -> Self {
+        let stores = stores.into_iter().map(|counters| {
+            let before = counters.snapshot();
+            (counters, before)
+        });
+        Self(stores.collect())
+    }
+
+    /// Whether a store has refused to read an archived object since the job began.
+    pub fn has_met_archived(&self) -> bool {
+        let mut stores = self.0.iter();
+        stores.any(|(counters, before)| counters.snapshot().errors.archived > before.errors.archived)
+    }
+
+    pub fn requests(&self) -> Requests {
+        let mut requests = Requests::default();
+        for (counters, before) in &self.0 {
+            requests += Requests::from(counters.snapshot()).since((*before).into());
+        }
+        requests
+    }
+}
+
+impl JobVault {
+    /// Counts what its stores are asked from here on, those requests among it that opening it took.
+    pub fn meter(&self) -> Meter {
+        self.meter.clone()
+    }
+
+    /// The index for a session that writes. With several stores it answers only with packs that the session can rely on.
+    pub fn to_rely_on(&self, index: Arc<dyn ChunkIndex>) -> Arc<dyn ChunkIndex> {
+        match self.vault.copies() {
+            Some(copies) => Arc::new(Relying::new(index, Arc::clone(copies))),
+            None => index,
+        }
+    }
+
+    /// Reads its chunks, by hints and what the index knows besides.
+    pub fn reader(&self, index: Option<Arc<dyn ChunkIndex>>) -> Arc<VaultReader> {
+        Arc::new(VaultReader::new(Arc::clone(&self.vault), index))
+    }
+}
+
+impl Vaults {
+    pub fn new(
+        folder: &Path,
+        (stores, reach): (Arc<dyn Stores>, Reach),
+        limits: Arc<Limits>,
+        metrics: Arc<dyn StoreMetrics>,
+    ) -> Result<Self, ControlError> {
+        let folder = folder.join("index");
+        files::make_folder(&folder)?;
+        Ok(Self {
+            stores,
+            reach,
+            folder,
+            limits,
+            entries: Mutex::default(),
+            metrics,
+            looks: Looks::default(),
+        })
+    }
+
+    /// The memory of this worker's own open indexes, without one that is being opened.
+    pub fn index_numbers(&self) -> IndexNumbers {
+        let mut numbers = IndexNumbers::default();
+        for entry in lock(&self.entries).values() {
+            let Ok(shared) = entry.index.try_lock() else { continue };
+            if let Some((_, index)) = &shared.open {
+                numbers.count(index.rocks());
+            }
+        }
+        numbers
+    }
+
+    /// How full the stores of vaults in use are, as far as they can tell.
+    pub fn rooms(&self) -> Vec<StoreRoom> {
+        let mut rooms = Vec::new();
+        for entry in lock(&self.entries).values() {
+            for (url, store) in lock(&entry.stores).iter() {
+                if let Some((free, size)) = self.metrics.room(&store.url) {
+                    let url = url.clone();
+                    rooms.push(StoreRoom { url, free, size });
+                }
+            }
+        }
+        rooms
+    }
+
+    /// As [`Self::opened`], within the limits of a job.
+    pub async fn opened_for(&self, job: JobId, url: &str, create: bool) -> Result<OpenStore, JobError> {
+        let store = self.opened(url, create).await?;
+        Ok(store.throttled(self.limits.pace(job, url)))
+    }
+
+    /// The store at a URL. With `create`, a local folder is made if need be. A folder has a minute to answer, and holds up nobody else meanwhile.
+    pub async fn opened(&self, url: &str, create: bool) -> Result<OpenStore, JobError> {
+        let store = self.open(url, create).await?;
+        self.metrics.add_store(&store.url, &store.counters);
+        Ok(store)
+    }
+
+    /// As [`Self::opened`], for a few requests that the metrics do not count.
+    pub async fn opened_apart(&self, url: &str) -> Result<OpenStore, JobError> {
+        self.open(url, false).await
+    }
+
+    async fn open(&self, url: &str, create: bool) -> Result<OpenStore, JobError> {
+        let (stores, place) = (Arc::clone(&self.stores), url.to_owned());
+        let opened = alone(move || stores.open(&place, create)).await;
+        Ok(opened.map_err(|error| BackendError::Unavailable("open", url.to_owned(), error.into()))??)
+    }
+
+    /// A store whose claims are read every few seconds. A bucket keeps its connection. A folder is opened anew, so that a missing mount shows.
+    pub async fn opened_for_claims(&self, vault: VaultId, url: &str) -> Result<OpenStore, JobError> {
+        if url.starts_with("file:") {
+            return self.opened_apart(url).await;
+        }
+        let entry = Arc::clone(lock(&self.entries).entry(vault).or_default());
+        self.shared(&entry, url.to_owned()).await
+    }
+
+    /// Takes what the stores of a vault have shown of their lifecycle rules since the last call, by URL.
+    pub fn take_lifecycles(&self, vault: VaultId) -> Vec<(String, Lifecycle)> {
+        let Some(entry) = lock(&self.entries).get(&vault).cloned() else {
+            return Vec::new();
+        };
+        let stores = lock(&entry.stores);
+        let seen = stores
+            .iter()
+            .map(|(url, store)| (url.clone(), store.counters.take_lifecycle()));
+        seen.filter(|(_, seen)| *seen != Lifecycle::default()).collect()
+    }
+
+    /// Whoever needs the store next opens it anew: this one holds its folder open, and does not see a disk that is mounted there later.
+    pub fn close(&self, vault: VaultId, url: &str) {
+        if let Some(entry) = lock(&self.entries).get(&vault) {
+            lock(&entry.stores).remove(url);
+        }
+    }
+
+    /// Opens the vault of a lease, and checks that it is the one that the log names. From here on, everything that is
+    /// asked of its store obeys the job's limits.
+    pub async fn open_for(&self, job: JobId, lease: &LeaseVault) -> Result<JobVault, JobError> {
+        self.open_with(job, lease, Vec::new(), &OnceLock::new()).await
+    }
+
+    /// As [`Self::open_for`], with stores that others read for this worker, by number. From the first opening on, `meter` counts what the stores are asked, also if it
+    /// fails.
+    pub async fn open_with(
+        &self,
+        job: JobId,
+        lease: &LeaseVault,
+        relayed: Vec<(u16, OpenStore)>,
+        meter: &OnceLock<Meter>,
+    ) -> Result<JobVault, JobError> {
+        let pace = |url: &str| self.limits.pace(job, url);
+        Ok(self.open_shared(lease, relayed, &pace, meter).await?.0)
+    }
+
+    pub(crate) async fn open_for_slots(&self, lease: &LeaseVault) -> Result<SlotVault, JobError> {
+        let (pace, meter) = (|_: &str| Pace::default(), OnceLock::new());
+        let (opened, places) = self.open_shared(lease, Vec::new(), &pace, &meter).await?;
+        let vault = opened.vault;
+        let (limits, url, same) = (Arc::clone(&self.limits), lease.url.clone(), Arc::clone(&vault));
+        let limited = move || {
+            let objects = places.for_attempt(&url, |url| limits.pace_of_slots(url));
+            Arc::new(objects.vault(|backend| same.in_store(backend)))
+        };
+        Ok(SlotVault::new(vault, limited))
+    }
+
+    /// The stores of a vault, which its jobs share.
+    async fn places(&self, entry: &Entry, lease: &LeaseVault) -> Result<Places, JobError> {
+        let is_meant = |url: &String| *url == lease.url || lease.stores.iter().any(|store| store.url == *url);
+        lock(&entry.stores).retain(|url, _| is_meant(url));
+        for store in &lease.stores {
+            // ◆ Somebody may have set it back since, and a compare brings only what points need.
+            if lock(&entry.known_since).insert(store.number, store.since) != Some(store.since) {
+                entry.known.forget(store.number);
+            }
+        }
+        match lease.stores.is_empty() {
+            true => self.shared(entry, lease.url.clone()).await.map(Places::One),
+            false => Places::open(lease, &self.reach, &entry.known, |url| self.shared(entry, url)).await,
+        }
+    }
+
+    /// A store as all jobs of a vault use it. Nothing is locked while it is opened, because its folder may not answer.
+    async fn shared(&self, entry: &Entry, url: String) -> Result<OpenStore, JobError> {
+        let known = lock(&entry.stores).get(&url).cloned();
+        if let Some(store) = known {
+            // ◆ A job has to see what is at the URL now, or a check would vouch for a folder that nobody finds again. One that hangs fails the job's own requests.
+            if !tokio::time::timeout(FOLDER_PATIENCE, store.is_displaced())
+                .await
+                .unwrap_or(false)
+            {
+                return Ok(store);
+            }
+            lock(&entry.stores).remove(&url);
+        }
+        let store = self.opened(&url, false).await?;
+        // If another job has opened it meanwhile, both use that one, with its limits.
+        Ok(lock(&entry.stores).entry(url).or_insert(store).clone())
+    }
+
+    /// Opens the vault at the stores that its jobs share. If that fails, they are not kept. Each holds its folder
+    /// open, and would not see a disk that somebody mounts there later.
+    async fn open_shared(
+        &self,
+        lease: &LeaseVault,
+        relayed: Vec<(u16, OpenStore)>,
+        pace: &(dyn Fn(&str) -> Pace + Send + Sync),
+        meter: &OnceLock<Meter>,
+    ) -> Result<(JobVault, Places), JobError> {
+        let entry = Arc::clone(lock(&self.entries).entry(lease.id).or_default());
+        let mut places = self.places(&entry, lease).await?;
+        // If the job opens the vault again, the count goes on.
+        let _ = meter.set(Meter::begin(places.counters()));
+        places.relay(relayed);
+        match self.open_at(lease, &places, pace, Arc::clone(&entry)).await {
+            Ok(opened) => Ok((opened, places)),
+            Err(error) => {
+                let ours = places.counters();
+                // Another job may have opened a newer one.
+                let is_ours = |store: &OpenStore| ours.iter().any(|counters| Arc::ptr_eq(&store.counters, counters));
+                lock(&entry.stores).retain(|_, store| !is_ours(store));
+                Err(error)
+            }
+        }
+    }
+
+    /// Finds a vault with several stores, and opens nothing there: its key is not needed. Everything that is asked of the stores obeys the job's limits.
+    pub async fn find(
+        &self,
+        job: JobId,
+        lease: &LeaseVault,
+        relayed: Vec<(u16, OpenStore)>,
+    ) -> Result<(Arc<Copies>, Meter), JobError> {
+        let entry = Arc::clone(lock(&self.entries).entry(lease.id).or_default());
+        let mut places = self.places(&entry, lease).await?;
+        places.relay(relayed);
+        let (url, meter) = (places.url(&lease.url), Meter::begin(places.counters()));
+        let objects = places.for_attempt(&lease.url, |url| self.limits.pace(job, url));
+        let copies = objects
+            .copies
+            .ok_or_else(|| JobError::Lease(String::from("the vault has one store")))?;
+        let open = |member: Member| whole_header(member.backend, &url, lease.header);
+        let (header, _) = copies.nearest(names::HEADER, 0, open).await?;
+        check_vault(lease, &header, url)?;
+        Ok((copies, meter))
+    }
+
+    async fn open_at(
+        &self,
+        lease: &LeaseVault,
+        places: &Places,
+        pace: &(dyn Fn(&str) -> Pace + Send + Sync),
+        entry: Arc<Entry>,
+    ) -> Result<JobVault, JobError> {
+        let meter = Meter::begin(places.counters());
+        let url = places.url(&lease.url);
+        let objects = places.for_attempt(&lease.url, pace);
+        let backend = Arc::clone(&objects.backend);
+        let ((header, header_hash), revisions) = match &objects.copies {
+            None => {
+                // The store may be far away, so it is asked for both at once. Where no vault is, the header's error says so.
+                let reading = join(open_header(backend.as_ref(), &url), read_revisions(backend.as_ref()));
+                let (header, revisions) = reading.await;
+                (header?, Some(revisions?))
+            }
+            Some(copies) => {
+                let open = |member: Member| whole_header(member.backend, &url, lease.header);
+                (copies.nearest(names::HEADER, 0, open).await?, None)
+            }
+        };
+        check_vault(lease, &header, url.clone())?;
+        if let Some(expected) = lease.header.filter(|expected| *expected != header_hash) {
+            // The vault has the same id but another header, so it was replaced or rolled back.
+            tracing::error!(vault = %lease.id, url, "the vault's header differs from the one that the cluster knows");
+            return Err(JobError::Header {
+                url,
+                expected: hex(&expected),
+                found: hex(&header_hash),
+            });
+        }
+        // A home may have no key file for the vault. Then this secret follows from a passphrase.
+        let unlock = Unlock::Slot(lease.key.clone());
+        let opened = match revisions {
+            Some(revisions) => open_keys_in(revisions, lease.id, &header_hash, &unlock).await,
+            None => open_keys(backend.as_ref(), lease.id, &header_hash, &unlock).await,
+        };
+        let listed = objects
+            .copies
+            .as_ref()
+            .filter(|_| opened.as_ref().is_ok_and(has_newest));
+        let keyed_by = listed.map(|copies| copies.listed().into_iter().collect());
+        let keys = match (opened, &objects.copies) {
+            (Err(_), Some(copies)) => {
+                // A damaged revision in one store hides the whole one in another.
+                let open = |member: Member| {
+                    let (hash, unlock) = (&header_hash, &unlock);
+                    async move { open_keys(member.backend.as_ref(), lease.id, hash, unlock).await }
+                };
+                copies.nearest(names::KEYS, 0, open).await?
+            }
+            (opened, _) => opened?,
+        };
+        for ignored in &keys.ignored {
+            tracing::warn!(vault = %lease.id, object = ignored.name, why = %ignored.why, "ignoring a key revision");
+        }
+        let profile: Profile = header.profile.parse()?;
+        let vault = objects.vault(|backend| Vault::new(lease.id, profile, backend, keys.keyring.clone()));
+        Ok(JobVault {
+            url,
+            header,
+            header_hash,
+            keys,
+            keyed_by: keyed_by.unwrap_or_default(),
+            vault: Arc::new(vault),
+            damage: Arc::clone(&lease.damage),
+            lists: lease.lists.clone(),
+            meter,
+            entry,
+        })
+    }
+
+    /// The worker's folder.
+    pub fn worker(&self) -> &Path {
+        self.folder.parent().unwrap_or(&self.folder)
+    }
+
+    /// Disks that this worker writes in place.
+    pub fn unfinished(&self) -> Unfinished {
+        Unfinished::of(self.worker())
+    }
+
+    /// Disks that this worker has begun to write in place and has not finished. Waits only a moment for disks that do not answer.
+    pub async fn unfinished_disks(&self) -> Vec<v1::UnfinishedDisk> {
+        self.looks.disks(self.unfinished()).await
+    }
+
+    /// Where marks wait that do not fit into memory.
+    pub fn spill_folder(&self) -> PathBuf {
+        self.folder.with_file_name("marks")
+    }
+
+    fn index_path(&self, vault: VaultId) -> PathBuf {
+        self.folder.join(vault.to_string())
+    }
+
+    /// The index of a vault under the cluster's claim. It is open already, or is opened from the disk, or is made again
+    /// from the store if it cannot be believed.
+    ///
+    /// This goes on even if the job that needs it ends, so that the next job can use the result.
+    ///
+    /// # Errors
+    /// [`JobError::IndexBusy`] while jobs of an earlier claim have it; those of the store and of the database.
+    pub async fn index(&self, vault: &JobVault, claim: ListedClaim) -> Result<Arc<LocalIndex>, JobError> {
+        let shared = Arc::clone(&vault.entry.index).lock_owned().await;
+        let (stamp, path) = (index::stamp(vault.vault.id, claim), self.index_path(vault.vault.id));
+        let (vault, damage, newest) = (Arc::clone(&vault.vault), Arc::clone(&vault.damage), vault.lists.newest);
+        let opening = async move {
+            let index = Box::pin(open_index(shared, &path, stamp, &vault, (&damage, newest))).await?;
+            index.follow_if_readable(&vault, newest).await;
+            Ok(index)
+        };
+        let opening = tokio::spawn(opening.in_current_span());
+        finished(opening.await).unwrap_or(Err(JobError::Worker(crate::error::WorkerError::Interrupted)))
+    }
+
+    /// The index of a vault, if it is open or can be believed. For readers, because a new index is not worth the work to them.
+    pub async fn index_if_kept(&self, vault: &JobVault, claim: ListedClaim) -> Option<Arc<LocalIndex>> {
+        // Do not wait for an index that is being made.
+        let mut shared = Arc::clone(&vault.entry.index).try_lock_owned().ok()?;
+        let stamp = index::stamp(vault.vault.id, claim);
+        if let Some((_, index)) = shared.open.as_ref().filter(|(of, _)| *of == stamp) {
+            return Some(Arc::clone(index));
+        }
+        if shared.open.is_some() {
+            return None;
+        }
+        let opening = async {
+            let list = read_list(&vault.vault, vault.lists.newest).await?;
+            index::open_if_kept(&self.index_path(vault.vault.id), stamp, &vault.vault, list).await
+        };
+        match opening.await {
+            Ok(kept) => {
+                let index = Arc::new(kept?);
+                shared.open = Some((stamp, Arc::clone(&index)));
+                shared.idle_since = None;
+                Some(index)
+            }
+            Err(error) => {
+                tracing::warn!(vault = %vault.vault.id, %error, "could not open the index, so this job does not use it");
+                None
+            }
+        }
+    }
+
+    pub fn close_idle(&self, now: Instant) {
+        let mut closed = Vec::new();
+        lock(&self.entries).retain(|_, entry| {
+            // Somebody is opening it, so it is in use.
+            let Ok(mut shared) = entry.index.try_lock() else {
+                return true;
+            };
+            // Jobs have clones of the entry or of its index, in addition to those that are counted here.
+            let is_used = Arc::strong_count(entry) > 1
+                || shared
+                    .open
+                    .as_ref()
+                    .is_some_and(|(_, index)| Arc::strong_count(index) > 1);
+            if is_used {
+                shared.idle_since = None;
+                return true;
+            }
+            let since = *shared.idle_since.get_or_insert(now);
+            if now.duration_since(since) < IDLE {
+                return true;
+            }
+            closed.extend(shared.open.take());
+            false
+        });
+        if !closed.is_empty() {
+            tracing::debug!(count = closed.len(), "closed indexes that no job uses");
+            // Closing a database writes to the disk.
+            drop(tokio::task::spawn_blocking(move || drop(closed)));
+        }
+    }
+}
+
+/// Whether the revision of the keys that was opened is the newest one. ◆ A newer one may be damaged where it was read. Then other stores may need it.
+fn has_newest(keys: &Opened) -> bool {
+    let number = |name: &str| names::parse_key_revision(name).map(|(number, _)| number);
+    let opened = number(&keys.revision.object_name());
+    keys.ignored.iter().all(|ignored| number(&ignored.name) < opened)
+}
+
+fn check_vault(lease: &LeaseVault, header: &Header, url: String) -> Result<(), JobError> {
+    match header.vault == lease.id {
+        true => Ok(()),
+        false => Err(JobError::OtherVault {
+            url,
+            expected: lease.id.to_string(),
+            found: header.vault.to_string(),
+        }),
+    }
+}
+
+/// The header in one of several stores, if it is the one that the log knows.
+async fn whole_header(
+    backend: Arc<dyn Backend>,
+    url: &str,
+    expected: Option<ObjectHash>,
+) -> tresor_storage::Result<(Header, ObjectHash)> {
+    let (header, hash) = open_header(backend.as_ref(), url).await?;
+    match expected.filter(|expected| *expected != hash) {
+        Some(expected) => Err(FormatError::Mismatch("BLAKE3 hash of the header", hex(&expected), hex(&hash)).into()),
+        None => Ok((header, hash)),
+    }
+}
+
+async fn open_index(
+    mut shared: tokio::sync::OwnedMutexGuard<SharedIndex>,
+    path: &Path,
+    stamp: Stamp,
+    vault: &Arc<Vault>,
+    (damage, list): (&Arc<Damage>, Option<KnownList>),
+) -> Result<Arc<LocalIndex>, JobError> {
+    shared.idle_since = None;
+    if let Some((of, index)) = &shared.open {
+        if *of == stamp {
+            return Ok(Arc::clone(index));
+        }
+        if Arc::strong_count(index) > 1 {
+            return Err(JobError::IndexBusy);
+        }
+    }
+    let former = shared.open.take();
+    blocking(move || drop(former)).await;
+    let list = read_list(vault, list).await?;
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        match index::open(path, stamp, vault, (damage, list.clone()), None, &mut |_| {}).await {
+            Ok((index, state)) => {
+                tracing::debug!(vault = %vault.id, ?state, "opened the index");
+                let index = Arc::new(index);
+                shared.open = Some((stamp, Arc::clone(&index)));
+                return Ok(index);
+            }
+            // A call of a job that has ended may use it for another moment.
+            Err(error) if is_locked(&error) && tries < LOCK_TRIES => tokio::time::sleep(LOCK_PAUSE).await,
+            Err(error) if is_locked(&error) => return Err(JobError::IndexBusy),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// The list of packs for an index that is opened. If it is lost, or in a store that does not answer, the index tells sessions that know of it nothing.
+pub(crate) async fn read_list(vault: &Vault, list: Option<KnownList>) -> tresor_storage::Result<Option<Arc<ByList>>> {
+    let Some(list) = list else { return Ok(None) };
+    match list.read(vault).await {
+        Ok(list) => Ok(Some(list)),
+        Err(error) if is_damage(&error) || error.is_unseen() => {
+            tracing::error!(vault = %vault.id, error = chain(&error), "cannot read the newest list of packs, so known chunks are stored again");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn is_locked(error: &OpenError) -> bool {
+    matches!(error, OpenError::Storage(error) if matches!(cause(error), tresor_storage::Error::Index(IndexError::Locked)))
+}

@@ -1,0 +1,88 @@
+//! Small files that are kept with a point, such as the definition of its machine. They are durable before the manifest that names them.
+
+use std::sync::Arc;
+
+use tresor_storage::bounds::{CHUNK_GRAINS_MAX, GRAIN};
+use tresor_storage::ids::{ChunkId, Location};
+use tresor_storage::manifest::{Attachment, Manifest};
+use tresor_storage::pack::PiecesBuilder;
+use tresor_storage::seal::{FrameKind, compress};
+use tresor_storage::vault::{PackWriter, Uploads, VaultReader};
+use tresor_storage::{FormatError, Result};
+use tresor_vocabulary::counts::Counts;
+
+use super::BackupRequest;
+use super::line::writer_of;
+use super::pipeline::Moves;
+
+/// Longest part of a file: as long as the longest chunk of a disk.
+const PART: usize = (GRAIN * CHUNK_GRAINS_MAX) as usize;
+
+/// Stores the files of a new point.
+///
+/// ◆ What the parent has is not stored again: the parent is pinned. All else is, whatever the index says. So no answer of an index has to hold until the commit.
+pub(super) async fn put(
+    with: &Moves<'_>,
+    request: &BackupRequest,
+    uploads: &Arc<Uploads>,
+    counts: &mut Counts,
+) -> Result<Vec<Attachment>> {
+    let vault = &with.engine.vault;
+    let writer = writer_of(with.session);
+    let packs = PackWriter::new(Arc::clone(vault), Arc::clone(&with.engine.index), with.session, writer);
+    let mut packs = packs.with_uploads(Arc::clone(uploads));
+    let mut attachments = Vec::new();
+    for (name, file) in &request.files {
+        for part in file.chunks(PART) {
+            let mut plain = part.to_vec();
+            // A chunk is whole grains.
+            plain.resize(part.len().next_multiple_of(GRAIN as usize), 0);
+            let id = vault.ids.chunk(&plain);
+            let known = known(request, id);
+            let harmed = with.damage.harmed(known.as_slice(), &with.engine.reader).await;
+            let hint = match known.filter(|known| !harmed.contains(known)) {
+                Some(known) => known,
+                None => {
+                    let mut table = PiecesBuilder::new(FrameKind::Data);
+                    let place = table.add(plain.len());
+                    let mut frame = table.table();
+                    frame.append(&mut plain);
+                    let coded = compress(&frame, with.compression_level);
+                    packs.place(FrameKind::Data, &table, &[id], &coded).await?.at(place)
+                }
+            };
+            attachments.push(Attachment {
+                name: name.clone(),
+                id,
+                hint,
+                size: part.len() as u64,
+            });
+        }
+    }
+    let written = packs.finish().await?;
+    counts.bytes_stored += written.bytes;
+    counts.packs += written.packs;
+    Ok(attachments)
+}
+
+/// Where the parent has a part.
+fn known(request: &BackupRequest, id: ChunkId) -> Option<Location> {
+    let parent = request.parent.as_ref()?;
+    let known = parent.attachments.iter().find(|known| known.id == id)?;
+    Some(known.hint)
+}
+
+/// A file that is kept with a point; none: the point has no such file.
+pub async fn read(reader: &VaultReader, point: &Manifest, name: &str) -> Result<Option<Vec<u8>>> {
+    let mut file = None;
+    for part in &point.attachments {
+        if part.name != name {
+            continue;
+        }
+        let chunk = reader.chunk(part.id, part.hint).await?;
+        let plain = chunk.get(..part.size as usize);
+        let plain = plain.ok_or(FormatError::Malformed("attachment", "is longer than its chunk"))?;
+        file.get_or_insert_with(Vec::new).extend_from_slice(plain);
+    }
+    Ok(file)
+}

@@ -1,0 +1,262 @@
+//! Finds the catalogue that counts, for readers and for the writer.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use tresor_storage::bounds::SMALL_OBJECT_MAX;
+use tresor_storage::catalogue::{CATALOGUES_KEPT, Catalogue, CatalogueId, StatePart, newest_first, open_part};
+use tresor_storage::ids::{ClusterId, ListId};
+use tresor_storage::vault::claim::list_claims;
+use tresor_storage::vault::{Vault, VaultError, names};
+use tresor_storage::{Doing as _, Error, FormatError, Result};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::failure::Kind;
+
+/// How many names in `catalog/` are listed. Each cluster keeps at most three catalogues, with at most 64 parts each.
+const NAMES_MAX: usize = 16_384;
+/// How often a listing is repeated when a listed catalogue is gone at reading: a newer one is there then.
+const LISTINGS_MAX: u32 = 3;
+
+/// The catalogue that counts, and what else is there.
+#[derive(Debug, Default)]
+pub struct Found {
+    /// Its name; none when no catalogue was ever written, or none can be read.
+    pub id: Option<CatalogueId>,
+    /// What it says.
+    pub catalogue: Catalogue,
+    /// Newer ones that cannot be read: what they said is not known.
+    pub damaged: Vec<(String, Error)>,
+}
+
+/// Reads the newest catalogue, or the next one if that is damaged. An older catalogue can only show a point that was
+/// removed since, or hide one that was shown again. Both points exist in any case.
+///
+/// # Errors
+/// Those of the store; [`Kind::Unsupported`] for a catalogue of a newer program.
+pub async fn read_newest(vault: &Vault) -> Result<Found> {
+    let mut listings = 0;
+    'list: loop {
+        listings += 1;
+        let mut found = Found::default();
+        for id in list(vault).await? {
+            let name = id.object_name();
+            match read(vault, id).await {
+                Err(error) if error.is_missing() && listings < LISTINGS_MAX => continue 'list,
+                Ok(catalogue) => {
+                    found.id = Some(id);
+                    found.catalogue = catalogue;
+                    break;
+                }
+                Err(error) if is_damage(&error) => {
+                    tracing::warn!(
+                        object = name,
+                        error = chain(&error),
+                        "cannot read a catalogue; using the one before it"
+                    );
+                    found.damaged.push((name, error));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        return Ok(found);
+    }
+}
+
+/// Reads one. If it is damaged in one of several stores, another one may have it whole.
+async fn read(vault: &Vault, id: CatalogueId) -> Result<Catalogue> {
+    let name = id.object_name();
+    let open = |bytes: &Bytes| Catalogue::open(&vault.keyring, vault.id, id, bytes);
+    let read = vault.read_small(&name, SMALL_OBJECT_MAX, open).await;
+    read.doing(|| format!("read {name}"))
+}
+
+/// What a coordinator said in a catalogue: all of its parts.
+///
+/// # Errors
+/// Errors of the store, and [`Kind::Corrupt`] if a part is missing or is not the one that the catalogue names.
+pub async fn read_state(vault: &Vault, id: CatalogueId, catalogue: &Catalogue) -> Result<Vec<u8>> {
+    let mut state = catalogue.cluster_state.to_vec();
+    for (number, part) in (0..).zip(&catalogue.parts) {
+        let name = id.part_name(number);
+        let open = |bytes: &Bytes| {
+            let read = open_part(&vault.keyring, vault.id, id, number, bytes)?;
+            match StatePart::of(&read) == *part {
+                true => Ok(read),
+                false => Err(Error::from(FormatError::Malformed(
+                    "part of a catalogue",
+                    "is not the one that the catalogue names",
+                ))),
+            }
+        };
+        let read = vault.read_small(&name, SMALL_OBJECT_MAX, open).await;
+        state.extend_from_slice(&read.doing(|| format!("read {name}"))?);
+    }
+    Ok(state)
+}
+
+/// What coordinators wrote about the vault, from the newest readable catalogue that has such a part. A home that held
+/// the vault later adds nothing. Also returns the catalogue's name.
+///
+/// # Errors
+/// Those of the store; [`Kind::Unsupported`] for a catalogue of a newer program.
+pub async fn read_newest_of_coordinators(vault: &Vault) -> Result<Option<(CatalogueId, Vec<u8>)>> {
+    for id in list(vault).await? {
+        let name = id.object_name();
+        let read = match read(vault, id).await {
+            Ok(catalogue) if catalogue.is_of_cluster() => read_state(vault, id, &catalogue).await,
+            Ok(_) => continue,
+            Err(error) => Err(error),
+        };
+        match read {
+            Ok(state) => return Ok(Some((id, state))),
+            Err(error) if is_damage(&error) => tracing::warn!(
+                object = name,
+                error = chain(&error),
+                "cannot read a catalogue; using the one before it"
+            ),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
+}
+
+/// The lists of packs that catalogues name. One that cannot be read names none, as nobody goes by it.
+///
+/// # Errors
+/// As [`read_newest`].
+pub async fn lists_named(vault: &Vault) -> Result<BTreeSet<ListId>> {
+    let mut named = BTreeSet::new();
+    for id in list(vault).await? {
+        match read(vault, id).await {
+            Ok(catalogue) => named.extend(catalogue.list),
+            Err(error) if is_damage(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(named)
+}
+
+/// Which of the earlier catalogues (newest first) can go when `ours` exists. The newest three stay, with ours among
+/// them. The newest one of every cluster before ours stays, too, because only it has that cluster's policies and holds.
+/// All of them rank below the new one, except later ones of its own cluster that a late writer does not know.
+pub fn superseded(before: &[CatalogueId], ours: CatalogueId) -> impl Iterator<Item = CatalogueId> {
+    let mut clusters = BTreeSet::from([ours.cluster]);
+    let older = before
+        .iter()
+        .filter(move |id| id.cluster != ours.cluster || id.index < ours.index);
+    older
+        .enumerate()
+        .filter(move |(place, id)| !clusters.insert(id.cluster) && *place >= CATALOGUES_KEPT - 1)
+        .map(|(_, id)| *id)
+}
+
+/// Whether an error tells of one object, and not of the store, the keys or the program.
+pub fn is_damage(error: &Error) -> bool {
+    match error {
+        Error::While(_, source) => is_damage(source),
+        Error::Format(error) => error.kind() != Kind::Unsupported,
+        Error::Backend(error) => matches!(error.kind(), Kind::Corrupt | Kind::Missing),
+        // No revision has these keys. The header may be damaged as well.
+        Error::Key(_) => true,
+        Error::Index(_) | Error::Vault(_) => false,
+    }
+}
+
+/// All that are listed, newest first.
+pub async fn list(vault: &Vault) -> Result<Vec<CatalogueId>> {
+    Ok(list_with_parts(vault).await?.0)
+}
+
+/// Which parts can go if only these catalogues stay: those of deleted catalogues, and those of interrupted attempts.
+/// Our parts with later numbers belong to a later attempt that is running.
+pub fn unneeded(
+    parts: &[(CatalogueId, u16)],
+    stay: &BTreeSet<(ClusterId, u64)>,
+    ours: CatalogueId,
+) -> Vec<(CatalogueId, u16)> {
+    let is_unneeded = |(id, _): &&(CatalogueId, u16)| {
+        let is_later = id.cluster == ours.cluster && id.index >= ours.index;
+        !is_later && !stay.contains(&(id.cluster, id.index))
+    };
+    parts.iter().filter(is_unneeded).copied().collect()
+}
+
+/// As [`list`], and all parts that are listed.
+pub async fn list_with_parts(vault: &Vault) -> Result<(Vec<CatalogueId>, Vec<(CatalogueId, u16)>)> {
+    let (catalogues, parts) = list_unsorted(vault).await?;
+    if catalogues.len() < 2 {
+        return Ok((catalogues, parts));
+    }
+    // The claims were listed after the catalogues, so every listed catalogue has its writer's claim.
+    let claims: Vec<_> = list_claims(vault.backend.as_ref())
+        .await?
+        .listed
+        .iter()
+        .map(|c| (c.number, c.cluster))
+        .collect();
+    Ok((newest_first(catalogues, &claims), parts))
+}
+
+/// All catalogues and parts, in no order: for whoever asks only for those of one cluster.
+pub async fn list_unsorted(vault: &Vault) -> Result<(Vec<CatalogueId>, Vec<(CatalogueId, u16)>)> {
+    let mut catalogues = Vec::new();
+    let mut parts = Vec::new();
+    let mut listing = vault.backend.list(names::CATALOGUE);
+    while let Some(object) = listing.try_next().await.doing(|| String::from("list the catalogues"))? {
+        if catalogues.len() + parts.len() >= NAMES_MAX {
+            return Err(VaultError::TooMany(names::CATALOGUE, NAMES_MAX).into());
+        }
+        let parsed = names::parse_catalogue(&object.name);
+        catalogues.extend(parsed.map(|(cluster, index)| CatalogueId { cluster, index }));
+        let parsed = names::parse_catalogue_part(&object.name);
+        parts.extend(parsed.map(|(cluster, index, number)| (CatalogueId { cluster, index }, number)));
+    }
+    Ok((catalogues, parts))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(cluster: u64, index: u64) -> CatalogueId {
+        CatalogueId {
+            cluster: ClusterId(cluster),
+            index,
+        }
+    }
+
+    #[test]
+    fn parts_stay_with_their_catalogues_and_those_of_a_later_attempt_are_left() {
+        let ours = id(7, 50);
+        let stay = BTreeSet::from([(ClusterId(7), 50), (ClusterId(7), 40), (ClusterId(3), 90)]);
+        let parts = [
+            (id(7, 50), 0),
+            (id(7, 40), 0),
+            (id(3, 90), 1),
+            // Of one that went, of an attempt that broke off, of a cluster that was fenced, and of a later attempt.
+            (id(7, 30), 0),
+            (id(7, 45), 0),
+            (id(3, 91), 0),
+            (id(7, 51), 0),
+        ];
+        assert_eq!(
+            unneeded(&parts, &stay, ours),
+            [(id(7, 30), 0), (id(7, 45), 0), (id(3, 91), 0)]
+        );
+    }
+
+    #[test]
+    fn the_newest_three_stay_and_a_later_one_is_never_deleted() {
+        let superseded = |before: &[CatalogueId]| superseded(before, id(7, 50)).collect::<Vec<_>>();
+        assert_eq!(superseded(&[]), []);
+        assert_eq!(superseded(&[id(7, 40), id(3, 9)]), []);
+        assert_eq!(
+            superseded(&[id(7, 40), id(7, 30), id(7, 20), id(3, 9), id(3, 8)]),
+            [id(7, 20), id(3, 8)],
+            "the newest of another cluster stays: nobody else knows what it says"
+        );
+        // Repeated, or late: what has its own number or a later one stays.
+        assert_eq!(superseded(&[id(7, 60), id(7, 50), id(7, 40), id(7, 30)]), []);
+    }
+}

@@ -1,0 +1,265 @@
+//! Lists of packs as the log names them: which packs are good, struck or gone. [`tresor_storage::sweep`] describes what is in them.
+
+use std::sync::Arc;
+
+use futures::TryStreamExt as _;
+use tresor_storage::ids::{ClusterId, ListId, PackId};
+use tresor_storage::index::ByList;
+use tresor_storage::sweep::{Absences, List, read_list};
+use tresor_storage::vault::claim::{ListedClaim, list_claims};
+use tresor_storage::vault::{Vault, names};
+use tresor_storage::{Doing as _, Result};
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::SessionId;
+
+use super::ControlError;
+
+/// A list of packs, as the log knows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KnownList {
+    /// Its name in the store.
+    pub id: ListId,
+    /// The entry of the log that reported it, or took it over. Lists with higher numbers are newer.
+    pub number: u64,
+    /// The entry of the log by which it counted. 0: it does not count yet.
+    pub counted: u64,
+}
+
+impl KnownList {
+    /// Reads it for an index.
+    ///
+    /// # Errors
+    /// Those of the store; damage.
+    pub async fn read(self, vault: &Vault) -> Result<Arc<ByList>> {
+        let list = Arc::new(read_list(vault, self.id).await?);
+        let number = self.number;
+        Ok(Arc::new(ByList { number, list }))
+    }
+}
+
+/// Reads a list that counts, for whoever decides what goes. If it is damaged, the list before it is enough.
+///
+/// ◆ A pack is struck one list before it goes. So the list before hides all packs that the damaged one lets go. But it does not know the newest strikes. So no
+/// index goes by it in place of the newest one.
+///
+/// # Errors
+/// Those of the store; damage of both lists.
+pub async fn read_or_before(vault: &Vault, id: ListId) -> Result<List> {
+    let lost = match read_list(vault, id).await {
+        Err(error) if error.is_lost() => error,
+        read => return read,
+    };
+    let Some(before) = before(vault, id).await? else {
+        return Err(lost);
+    };
+    tracing::error!(list = %id, %before, error = chain(&lost), "cannot read a list of packs; going by the one before it");
+    read_list(vault, before).await
+}
+
+/// As [`read_or_before`], of a list that nobody deletes by: the store may be lost that had it, and what it moved. None: there was none before it either.
+///
+/// # Errors
+/// Those of the store; damage of the list before.
+pub async fn read_or_any_before(vault: &Vault, id: ListId) -> Result<Option<List>> {
+    match read_list(vault, id).await {
+        Err(error) if error.is_lost() || error.is_unseen() => {}
+        read => return read.map(Some),
+    }
+    match before(vault, id).await? {
+        Some(before) => read_list(vault, before).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Whether it is right that a store lacks a pack that it had, because a cycle let it go. `there` is the vault in this store alone.
+///
+/// Perhaps only a lost store has the newest list. Then the lists in this store say whether that is so: a store deletes only by lists that it has.
+///
+/// # Errors
+/// Those of the store; damage of its lists.
+pub async fn was_let_go(vault: &Vault, there: &Vault, newest: Option<KnownList>, pack: PackId) -> Result<bool> {
+    let Some(newest) = newest else { return Ok(false) };
+    match read_or_before(vault, newest.id).await {
+        Ok(list) => Ok(list.explains_absence(pack)),
+        Err(error) if error.is_lost() || error.is_unseen() => Ok(Absences::read(there).await?.explain(pack)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads the newest list that is in the store, whether it counts or not. None: there is none.
+///
+/// # Errors
+/// Those of the store; damage.
+pub(crate) async fn read_newest_list(vault: &Vault) -> Result<Option<List>> {
+    match newest(vault, None, |_| true).await? {
+        Some(id) => read_list(vault, id).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// The list before: of the same cluster, or of the one that held the vault before. Those that never counted were deleted with the packs of the next one.
+async fn before(vault: &Vault, id: ListId) -> Result<Option<ListId>> {
+    let is_older = |list: &ListId| list.cluster != id.cluster || list.begin < id.begin;
+    newest(vault, Some(id.cluster), is_older).await
+}
+
+/// The newest list that is meant. It is of the cluster that holds the vault, or of `from`, or of the next one before that has such a list.
+async fn newest(vault: &Vault, from: Option<ClusterId>, is_meant: impl Fn(&ListId) -> bool) -> Result<Option<ListId>> {
+    let mut lists = Vec::new();
+    let mut listing = vault.backend.list(names::LISTS);
+    while let Some(object) = listing
+        .try_next()
+        .await
+        .doing(|| String::from("list the lists of packs"))?
+    {
+        lists.extend(names::parse_list(&object.name).filter(&is_meant));
+    }
+    if lists.is_empty() {
+        return Ok(None);
+    }
+    let claims = list_claims(vault.backend.as_ref()).await?.listed;
+    let is_later = |claim: &&ListedClaim| from.is_some_and(|from| claim.cluster != from);
+    let mut holders = claims.iter().skip_while(is_later);
+    Ok(holders.find_map(|claim| {
+        let theirs = lists.iter().filter(|list| list.cluster == claim.cluster);
+        theirs.max_by_key(|list| (list.begin, list.session)).copied()
+    }))
+}
+
+/// What the log knows of the cycles of a vault, and of their lists.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LogLists {
+    /// The newest list; none: every pack is good.
+    pub newest: Option<KnownList>,
+    /// Begin of the newest cycle that has ended after its list counted.
+    pub ended: u64,
+    /// Begin of the cycle that runs; 0: none does.
+    pub cycle: u64,
+    /// Begins of the cycles that have ended since, and whose lists never counted. The store may have lists of theirs.
+    pub uncounted: Vec<u64>,
+}
+
+impl LogLists {
+    /// ◆ Nobody writes for an older copy of the log. The store may have a list of this cluster that the log does not know. Then the log is such a copy, and
+    /// would give away numbers that it gave before.
+    ///
+    /// `session` is that of the lease, which says what the log knew then.
+    ///
+    /// # Errors
+    /// [`ControlError::OldLog`] if the next lease may know the list; [`ControlError::LostLog`] if none will; those of the store.
+    pub async fn check(&self, vault: &Vault, cluster: ClusterId, session: SessionId) -> Result<(), ControlError> {
+        let mut listing = vault.backend.list(names::LISTS);
+        while let Some(object) = listing
+            .try_next()
+            .await
+            .doing(|| String::from("list the lists of packs"))?
+        {
+            match names::parse_list(&object.name) {
+                Some(list) if list.cluster == cluster => self.check_one(list, session)?,
+                // A part, which its list tells of, or the list of a former holder.
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn check_one(&self, list: ListId, session: SessionId) -> Result<(), ControlError> {
+        if list.begin <= self.ended || list.begin == self.cycle || self.uncounted.contains(&list.begin) {
+            return Ok(());
+        }
+        let there = names::list(list);
+        match list.begin > session.0 {
+            // Its cycle began after this lease was given.
+            true => Err(ControlError::OldLog { there, ours: session }),
+            false => Err(ControlError::LostLog { there }),
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use bytes::Bytes;
+    use tresor_storage::backend::{Backend as _, Memory};
+    use tresor_storage::chunk::Profile;
+    use tresor_storage::keys::Keyring;
+    use tresor_storage::sweep::put_list;
+    use tresor_storage::vault::claim::ListedClaim;
+    use tresor_vocabulary::failure::Kind;
+    use tresor_vocabulary::ids::VaultId;
+
+    use super::*;
+
+    const OURS: ClusterId = ClusterId(7);
+
+    fn list(cluster: ClusterId, begin: u64) -> ListId {
+        let session = SessionId(begin + 1);
+        ListId {
+            cluster,
+            begin,
+            session,
+        }
+    }
+
+    fn vault(store: &Memory) -> Vault {
+        let backend = Arc::new(store.clone());
+        Vault::new(VaultId([1; 16]), Profile::default(), backend, Keyring::generate())
+    }
+
+    /// What a lease with session 50 hears. Its log knows that the list of cycle 20 counted, that cycle 30 ended without one, and that cycle 40 runs.
+    async fn checked(lists: &[ListId]) -> Result<(), ControlError> {
+        let store = Memory::new();
+        for id in lists {
+            let parts = [names::list(*id), names::list_part(*id, 0)];
+            for name in parts {
+                store.create(&name, &[Bytes::from_static(b"any")]).await.unwrap();
+            }
+        }
+        let vault = vault(&store);
+        let known = LogLists {
+            newest: None,
+            ended: 20,
+            cycle: 40,
+            uncounted: vec![30],
+        };
+        known.check(&vault, OURS, SessionId(50)).await
+    }
+
+    #[tokio::test]
+    async fn a_list_that_the_log_does_not_know_shows_an_older_copy_of_it() {
+        let known = [10, 20, 30, 40].map(|begin| list(OURS, begin));
+        checked(&known).await.unwrap();
+        checked(&[list(ClusterId(3), 35)]).await.unwrap();
+        for strange in [21, 39, 50] {
+            let error = checked(&[list(OURS, 10), list(OURS, strange)]).await.unwrap_err();
+            assert!(matches!(error, ControlError::LostLog { .. }), "{error}");
+            assert_eq!(error.kind(), Kind::Fenced);
+        }
+        let later = checked(&[list(OURS, 51)]).await.unwrap_err();
+        assert_eq!(later.kind(), Kind::Retry, "the next lease may know it: {later}");
+    }
+
+    #[tokio::test]
+    async fn whoever_cannot_read_a_list_goes_by_the_one_before_and_no_further_back() {
+        let store = Memory::new();
+        let vault = vault(&store);
+        let former = ClusterId(3);
+        let lists = [list(former, 90), list(OURS, 10), list(OURS, 20)];
+        for id in lists {
+            put_list(&vault, &List::new(id)).await.unwrap();
+        }
+        for (number, cluster) in [(1, former), (2, OURS)] {
+            let claim = ListedClaim { number, cluster };
+            let (name, text) = (claim.object_name(), [Bytes::from_static(b"any")]);
+            store.create(&name, &text).await.unwrap();
+        }
+        let read = async |id| read_or_before(&vault, id).await.map(|list| list.id);
+        assert_eq!(read(lists[2]).await.unwrap(), lists[2]);
+        store.replace(&names::list(lists[2]), "rubbish");
+        assert_eq!(read(lists[2]).await.unwrap(), lists[1]);
+        store.replace(&names::list(lists[1]), "rubbish");
+        assert_eq!(read(lists[1]).await.unwrap(), lists[0], "of who held the vault before");
+        assert!(read(lists[2]).await.is_err());
+        assert!(read(list(former, 5)).await.is_err(), "it is the first one");
+    }
+}

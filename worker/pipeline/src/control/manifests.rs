@@ -1,0 +1,54 @@
+//! Reads manifests of points.
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use tresor_storage::bounds::SMALL_OBJECT_MAX;
+use tresor_storage::manifest::{self, Manifest};
+use tresor_storage::vault::{Vault, names};
+use tresor_storage::{Doing as _, FormatError, Result};
+use tresor_vocabulary::ids::{ItemId, PointId, hex};
+
+/// Reads the manifest of that name, and its BLAKE3.
+///
+/// # Errors
+/// Those of the store; damage.
+pub async fn read(vault: &Vault, name: &str) -> Result<(Manifest, [u8; 32])> {
+    read_with(vault, name, |_| Ok(())).await
+}
+
+/// Reads a manifest whose BLAKE3 passes `check`. If one of several stores has none, another one may.
+async fn read_with(
+    vault: &Vault,
+    name: &str,
+    check: impl Fn(&[u8; 32]) -> Result<()> + Send + Sync,
+) -> Result<(Manifest, [u8; 32])> {
+    let open = |bytes: &Bytes| {
+        let manifest = Manifest::open(&vault.keyring, &vault.ids, vault.profile, vault.id, name, bytes)?;
+        let hash = manifest::hash(bytes);
+        check(&hash)?;
+        Ok((manifest, hash))
+    };
+    let read = vault.read_small(name, SMALL_OBJECT_MAX, open).await;
+    read.doing(|| format!("read {name}"))
+}
+
+/// Reads the manifest of a point, and no other than the one that counts.
+///
+/// # Errors
+/// As [`read`]; [`FormatError::Mismatch`] if it was replaced.
+pub async fn read_logged(vault: &Vault, item: ItemId, point: PointId, hash: &[u8; 32]) -> Result<Manifest> {
+    let check = |found: &[u8; 32]| match found == hash {
+        true => Ok(()),
+        false => {
+            let error = FormatError::Mismatch("BLAKE3 hash of the manifest", hex(hash), hex(found));
+            Err(error).doing(|| String::from("read a manifest that was replaced"))
+        }
+    };
+    Ok(read_with(vault, &names::point(item, point), check).await?.0)
+}
+
+/// Whether retention can tell how old a point is. A guess might remove it.
+pub fn has_times(manifest: &Manifest) -> bool {
+    let is_time = |text: &str| text.parse::<Timestamp>().is_ok();
+    is_time(&manifest.time) && manifest.keep_until.as_deref().is_none_or(is_time)
+}

@@ -1,0 +1,322 @@
+//! Applies the limits that coordinators report to the jobs of this worker.
+//!
+//! Several workers share the limit of a store or host. This worker uses the share in the last answer to a heartbeat.
+//! The share ends one lease after that heartbeat was sent. (The coordinator's `lead/shares` explains why all shares
+//! together never exceed the limit.) Without a share, transfers wait, but jobs do not fail. They continue when a
+//! coordinator answers. The worker reports everything that may transfer data (`uses`), so that it gets a share.
+
+mod disks;
+mod memory;
+mod uses;
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tresor_storage::throttle::{Pace, Rates, Throttle};
+use tresor_vocabulary::ids::{Epoch, JobId};
+
+pub use disks::{paced_sink, paced_source};
+pub use memory::{JOB_MEMORY, job_memory, permits_within};
+use uses::{Place, Use, Uses};
+
+use crate::blocking::lock;
+
+/// All of a limit, in the parts of which shares are.
+pub const WHOLE: u32 = 1_000_000;
+/// How soon to beat again while more of a limit is meant for this worker and others hold it still.
+pub const PENDING_PAUSE: Duration = Duration::from_millis(250);
+
+/// What limits say now, as far as they bind this worker.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LimitsTold {
+    /// By what they are of: `store URL`, `host NAME`, `worker NUMBER`, `job NUMBER`. Of stores and hosts, for all workers together.
+    pub rates: BTreeMap<String, Rates>,
+    /// Another number when other jobs run under limits that workers share.
+    pub jobs: u64,
+    /// The newest lease of this worker that they know of.
+    pub lease: Epoch,
+}
+
+/// What is said of a limit with a beat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ShareSaid {
+    /// Millionths that this worker acts on.
+    pub share: u32,
+    /// How many work under it here.
+    pub uses: u32,
+}
+
+/// The shares that a beat was answered with.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SharesGiven {
+    /// Millionths, by what the limit is of.
+    pub shares: BTreeMap<String, u32>,
+    /// More is meant for this worker.
+    pub is_pending: bool,
+}
+
+/// The limits of a worker.
+pub struct Limits {
+    state: Mutex<State>,
+    uses: Arc<Uses>,
+    /// Limits were told.
+    heard: watch::Sender<()>,
+}
+
+struct State {
+    told: LimitsTold,
+    shares: BTreeMap<String, u32>,
+    /// Until when they are acted on.
+    until: Instant,
+    worker: Arc<Throttle>,
+    disks: Arc<Throttle>,
+    stores: BTreeMap<String, Weak<Throttle>>,
+    jobs: BTreeMap<JobId, Weak<OfJob>>,
+    /// Limits that came with the leases of jobs. They count until the coordinator's report knows the lease.
+    begun: BTreeMap<JobId, (Epoch, Rates)>,
+}
+
+/// The throttles for all of a job's transfers to its stores. While this is held, the job counts as working there.
+struct OfJob {
+    throttle: Arc<Throttle>,
+    /// By the URLs of stores.
+    uses: Mutex<BTreeMap<String, Arc<Use>>>,
+}
+
+/// Whether workers share a limit.
+fn is_shared(of: &str) -> bool {
+    of.starts_with("store ") || of.starts_with("host ")
+}
+
+/// The beginnings of a URL that a limit can be of: up to each slash, and all of it.
+fn prefixes(url: &str) -> impl Iterator<Item = &str> {
+    let url = url.trim_end_matches('/');
+    let ends = url.match_indices('/').map(|(at, _)| at).chain([url.len()]);
+    ends.map(move |end| &url[..end]).filter(|prefix| prefix.contains("://"))
+}
+
+impl Limits {
+    pub fn new(now: Instant) -> Self {
+        Self {
+            state: Mutex::new(State {
+                told: LimitsTold::default(),
+                shares: BTreeMap::new(),
+                until: now,
+                worker: Arc::default(),
+                disks: Arc::default(),
+                stores: BTreeMap::new(),
+                jobs: BTreeMap::new(),
+                begun: BTreeMap::new(),
+            }),
+            uses: Arc::default(),
+            heard: watch::Sender::default(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// What limits say from now on.
+    pub fn take(&self, told: LimitsTold) {
+        let mut state = self.state();
+        let is_other = told.jobs != state.told.jobs || !told.rates.keys().eq(state.told.rates.keys());
+        state.shares.retain(|of, _| told.rates.contains_key(of));
+        state.begun.retain(|_, (lease, _)| *lease > told.lease);
+        state.told = told;
+        state.apply();
+        drop(state);
+        self.heard.send_replace(());
+        if is_other {
+            self.uses.changed.notify_one();
+        }
+    }
+
+    /// A job begins under a lease that came with this limit.
+    pub fn begin(&self, job: JobId, lease: Epoch, limit: Option<Rates>) {
+        let mut state = self.state();
+        state.begun.remove(&job);
+        // The coordinator may know about the lease already, and then its answer counts.
+        if let Some(rates) = limit.filter(|_| lease > state.told.lease) {
+            state.begun.insert(job, (lease, rates));
+        }
+        state.apply();
+    }
+
+    /// Waits until others work under limits that are shared, here or elsewhere: then a beat is due.
+    pub async fn beat_is_due(&self) {
+        loop {
+            self.uses.changed.notified().await;
+            if self.state().told.rates.keys().any(|of| is_shared(of)) {
+                return;
+            }
+        }
+    }
+
+    /// Waits until a job has a limit of its own.
+    pub async fn job_is_limited(&self, job: JobId) {
+        let mut heard = self.heard.subscribe();
+        loop {
+            if self.state().of_job(job) != Rates::NONE {
+                return;
+            }
+            heard.changed().await.expect("its sender is borrowed");
+        }
+    }
+
+    /// The shares that it acts on and how many work here, by limit: to be said with a beat.
+    pub fn shares(&self, now: Instant) -> BTreeMap<String, ShareSaid> {
+        self.expire(now);
+        let state = self.state();
+        let told = state.told.rates.keys().filter(|of| is_shared(of));
+        let limits: BTreeSet<&String> = told.chain(state.shares.keys()).collect();
+        let said = limits.into_iter().map(|of| {
+            let said = ShareSaid {
+                share: state.shares.get(of).copied().unwrap_or(0),
+                uses: self.uses.under(of),
+            };
+            (of.clone(), said)
+        });
+        said.filter(|(_, said)| *said != ShareSaid::default()).collect()
+    }
+
+    /// A beat was answered. Says how soon the next one is due for the sake of shares, if it is.
+    pub fn answered(&self, given: SharesGiven, sent: Instant, lease: Duration, now: Instant) -> Option<Instant> {
+        let mut state = self.state();
+        let is_other = state.shares != given.shares;
+        state.shares = given.shares;
+        state.until = sent + lease;
+        state.apply();
+        drop(state);
+        self.expire(now);
+        match (is_other, given.is_pending) {
+            // Other workers get what became free as soon as the coordinator hears of it.
+            (true, _) => Some(now),
+            (false, true) => Some(now + PENDING_PAUSE),
+            (false, false) => None,
+        }
+    }
+
+    /// When the shares end if no beat is answered before.
+    pub fn until(&self) -> Option<Instant> {
+        let state = self.state();
+        (!state.shares.is_empty()).then_some(state.until)
+    }
+
+    /// Acts on no share any more when its time is over.
+    pub fn expire(&self, now: Instant) {
+        let mut state = self.state();
+        if now >= state.until && !state.shares.is_empty() {
+            tracing::warn!(
+                "transfers under shared limits wait, because no coordinator has answered for the length of a lease"
+            );
+            state.shares.clear();
+            state.apply();
+        }
+    }
+
+    /// What the transfers of a job to a store pass.
+    pub fn pace(&self, job: JobId, url: &str) -> Pace {
+        let mut state = self.state();
+        state.jobs.retain(|_, of_job| of_job.strong_count() > 0);
+        let kept = state.jobs.entry(job).or_default();
+        let of_job = kept.upgrade().unwrap_or_else(|| {
+            let new = Arc::new(OfJob {
+                throttle: Arc::default(),
+                uses: Mutex::default(),
+            });
+            *kept = Arc::downgrade(&new);
+            new
+        });
+        let place = || self.uses.begin(Place::Store(url.to_owned()));
+        lock(&of_job.uses).entry(url.to_owned()).or_insert_with(place);
+        let shared = state.shared(url);
+        state.apply();
+        Pace::new(Arc::clone(&of_job.throttle), shared).keeping(of_job)
+    }
+
+    /// The throttles for transfers that fill index slots and belong to no job. Drop this when they have ended, because
+    /// until then a share of the store's limits is kept for them.
+    pub fn pace_of_slots(&self, url: &str) -> Pace {
+        let mut state = self.state();
+        let shared = state.shared(url);
+        state.apply();
+        Pace::new(Arc::default(), shared).keeping(self.uses.begin(Place::Store(url.to_owned())))
+    }
+
+    /// What a job reads from disks of this host, and writes to them, passes.
+    pub fn disks(&self) -> Pace {
+        let disks = Arc::clone(&self.state().disks);
+        Pace::new(Arc::default(), [disks]).keeping(self.uses.begin(Place::Disks))
+    }
+}
+
+impl State {
+    /// The throttles that all transfers of this worker to a store share.
+    fn shared(&mut self, url: &str) -> Vec<Arc<Throttle>> {
+        self.stores.retain(|_, throttle| throttle.strong_count() > 0);
+        let stores = prefixes(url).map(|prefix| {
+            let kept = self.stores.entry(prefix.to_owned()).or_default();
+            kept.upgrade().unwrap_or_else(|| {
+                let new = Arc::new(Throttle::default());
+                *kept = Arc::downgrade(&new);
+                new
+            })
+        });
+        std::iter::once(Arc::clone(&self.worker)).chain(stores).collect()
+    }
+
+    /// The limit of a job alone.
+    fn of_job(&self, job: JobId) -> Rates {
+        let begun = self.begun.get(&job).map(|(_, rates)| *rates);
+        let told = || self.told.rates.get(&format!("job {job}")).copied();
+        begun.or_else(told).unwrap_or(Rates::NONE)
+    }
+
+    /// Sets all throttles to what was told.
+    fn apply(&self) {
+        let mut worker = Rates::NONE;
+        let mut disks = Rates::NONE;
+        for (of, rates) in &self.told.rates {
+            if of.starts_with("worker ") {
+                worker = worker.min(*rates);
+            } else if of.starts_with("host ") {
+                disks = disks.min(self.share_of(of, *rates));
+            }
+        }
+        self.worker.set(worker);
+        self.disks.set(disks);
+        for (prefix, throttle) in &self.stores {
+            if let Some(throttle) = throttle.upgrade() {
+                let of = format!("store {prefix}");
+                let rates = self.told.rates.get(&of);
+                throttle.set(rates.map_or(Rates::NONE, |rates| self.share_of(&of, *rates)));
+            }
+        }
+        for (job, of_job) in &self.jobs {
+            if let Some(of_job) = of_job.upgrade() {
+                of_job.throttle.set(self.of_job(*job));
+            }
+        }
+    }
+
+    fn share_of(&self, of: &str, rates: Rates) -> Rates {
+        let share = self.shares.get(of).copied().unwrap_or(0).min(WHOLE);
+        // Round down, so that all shares together never exceed the limit.
+        let part = |rate: u64| u64::try_from(u128::from(rate) * u128::from(share) / u128::from(WHOLE)).unwrap_or(0);
+        Rates {
+            upload: rates.upload.map(part),
+            download: rates.download.map(part),
+            requests: rates.requests.map(part),
+            // The coordinator limits the number of jobs.
+            concurrency: None,
+        }
+    }
+}
