@@ -16,7 +16,7 @@ use crate::config::{Origin, Settings, StoreTables};
 use crate::embedded::{Access, Seat};
 use crate::error::{CliError, Doing as _};
 use crate::human;
-use crate::meant::resolve_point;
+use crate::resolve::resolve_point;
 use crate::screen::Screen;
 use crate::signals::{self, Signals};
 use crate::unlock::Secrets;

@@ -24,6 +24,7 @@ mod escape;
 mod frame;
 mod guard;
 mod json;
+mod login_throttle;
 mod pages;
 mod reply;
 pub mod report;
@@ -34,7 +35,6 @@ mod shelf;
 #[cfg(test)]
 mod testing;
 mod tls;
-mod tries;
 mod words;
 
 pub use api::Upstream;

@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, header};
 use tresor_proto::token::ApiToken;
 use tresor_vocabulary::ids::{TokenId, hex, random_bytes};
 
-use crate::tries::Tries;
+use crate::login_throttle::Tries;
 
 /// How long a session lasts, seconds. The cluster ends it then, too.
 const SESSION: u64 = 12 * 60 * 60;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::UnixListener;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
-use tresor_worker::apart::Apart;
+use tresor_worker::detached::Apart;
 use tresor_worker::home::StoreConfigs;
 use tresor_worker::served::process;
 

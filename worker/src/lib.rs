@@ -34,7 +34,7 @@ pub use tresor_worker_host::extent;
 pub use tresor_worker_host::progress;
 pub use tresor_worker_hypervisor::live;
 pub use tresor_worker_hypervisor::processes;
-pub use tresor_worker_lease::apart;
+pub use tresor_worker_lease::detached;
 pub use tresor_worker_maintenance::copies;
 pub use tresor_worker_maintenance::sweep;
 pub use tresor_worker_mount::guest_files;

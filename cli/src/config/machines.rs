@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
-use tresor_worker::apart::Apart;
+use tresor_worker::detached::Apart;
 use tresor_worker::live::hypervisor::Hypervisor;
 use tresor_worker::live::virsh::Virsh;
 use tresor_worker::live::{Bitmaps, FOLDERS, LiveConfig, hooks};

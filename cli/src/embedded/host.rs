@@ -27,9 +27,9 @@ use tresor_worker::metrics::Metrics;
 
 use zeroize::Zeroizing;
 
+use super::node_handle::Access;
 use super::place::Place;
-use super::seat::Access;
-use super::{ballast, failed};
+use super::{failed, reserve_file};
 use crate::config::{Settings, StoreTables, servers};
 use crate::error::CliError;
 use crate::human;
@@ -155,7 +155,7 @@ impl Host {
     ) -> Result<Self, CliError> {
         let home = &settings.home.value;
         // The log may lie on a full disk.
-        ballast::settle(&place.ballast());
+        reserve_file::settle(&place.ballast());
         let (doorway, inside) = doorway();
         let local = match local::listen(&place.socket()) {
             // Without a worker, other commands would wait for nothing. Without a socket, they wait until this command ends.
@@ -335,7 +335,7 @@ impl Host {
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),
         }
         // This command may have freed the space for it.
-        ballast::settle(&self.ballast);
+        reserve_file::settle(&self.ballast);
         Ok(())
     }
 

@@ -13,10 +13,10 @@
 //! node/ballast        room for its state if the disk is full
 //! ```
 
-mod ballast;
 mod host;
+mod node_handle;
 mod place;
-mod seat;
+mod reserve_file;
 
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ use crate::screen::Screen;
 use place::{START, serves_on};
 
 pub(crate) use host::{Host, Serving, found};
+pub(crate) use node_handle::{Access, Seat, ToLend};
 pub(crate) use place::Place;
-pub(crate) use seat::{Access, Seat, ToLend};
 
 /// Printed when a home gets a node.
 pub(crate) const MADE: &str =

@@ -2,13 +2,13 @@
 
 mod audit;
 mod backup;
+mod bootstrap;
 mod cluster;
 mod completion;
 mod config;
 mod console;
 mod coordinator;
 mod disks;
-mod entrance;
 mod explain;
 mod files;
 mod hosts;
@@ -50,7 +50,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
     if !app.more_stores().is_empty() && !matches!(verb, Verb::Vault(VaultVerb::Create(_))) {
         return Err(CliError::usage("only `tresor vault create` takes several stores"));
     }
-    match (Box::pin(entrance::enter(app, &verb)).await, &verb) {
+    match (Box::pin(bootstrap::enter(app, &verb)).await, &verb) {
         // The person may make the bundle because the node fails.
         (Err(error), Verb::SupportBundle(_)) if !matches!(error, CliError::Interrupted) => {
             app.screen.say(&format!("warning: {}", error.chain()));
@@ -64,7 +64,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
     let is_backup = matches!(&verb, Verb::Backup(args) if !args.detach.detach);
     let result = Box::pin(dispatch(app, verb)).await;
     if result.is_ok() {
-        Box::pin(entrance::put_catalogues(app)).await;
+        Box::pin(bootstrap::put_catalogues(app)).await;
     }
     let is_interrupted = match &result {
         Err(CliError::Interrupted) => true,

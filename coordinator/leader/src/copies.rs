@@ -10,9 +10,9 @@ use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::VaultId;
 use tresor_vocabulary::level::Level;
 
+use super::capabilities::{self, Skills};
 use super::pass::DUE_MAX;
 use super::presence::Presence;
-use super::skills::{self, Skills};
 use crate::state::State;
 use crate::state::command::{Command, Fault, JobSpec, StoreChange, StoreTask, Work};
 use crate::state::entry::Time;
@@ -42,7 +42,7 @@ pub fn due(state: &State, presence: &Presence, now: Time, now_ms: u64) -> Vec<Co
 
 /// Coordinators and workers that know no vaults with several stores, or have not said so yet, by name. No store is added before all of them do.
 pub fn unready(state: &State, presence: &Presence, now_ms: u64) -> Vec<String> {
-    skills::unready(state, presence, Skills::FOR_STORES, now_ms)
+    capabilities::unready(state, presence, Skills::FOR_STORES, now_ms)
 }
 
 /// As [`due`], in one vault.

@@ -17,7 +17,7 @@
 //! - [`copies`]: what vaults with several stores need;
 //! - `checks`: when the claims and the objects of stores are looked at;
 //! - `hosts`: where items were that jobs will not tell any more;
-//! - [`skills`]: what everybody has to know before the cluster begins with it;
+//! - [`capabilities`]: what everybody has to know before the cluster begins with it;
 //! - `rooms`: how full stores are;
 //! - `unfinished`: which disks restores in place have not finished;
 //! - `sightings`: which machines workers see;
@@ -27,25 +27,25 @@
 //! - `presence`: what the leader knows of workers and does not log.
 #![allow(missing_docs, reason = "inner crate")]
 
-pub mod apart;
+pub mod capabilities;
+pub mod capacity;
 pub mod certificates;
 pub mod checks;
 pub mod copies;
-pub(crate) mod forming;
+pub mod detached;
+pub mod group_barrier;
 pub mod hosts;
+pub(crate) mod index_warmup;
+pub mod inventory;
 pub mod limits;
-pub mod moments;
 pub mod pass;
 pub mod placement;
 pub mod plans;
 pub mod presence;
 pub mod relays;
 pub mod retries;
-pub mod rooms;
 pub mod rules;
 pub mod shares;
-pub mod sightings;
-pub mod skills;
 pub mod slots;
 pub mod sweeps;
 pub mod timing;

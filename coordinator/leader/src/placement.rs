@@ -2,7 +2,7 @@
 //!
 //! Of the jobs that a worker may have, the first by: whether somebody waits for its data, as for those of a restore; priority; the vault that has the fewest
 //! running jobs; the item's policy that has the fewest; the longest wait; the number. So one vault with ten thousand waiting items does not keep others from
-//! their turn. Backups wait some seconds for the owners of the shared index, where those are about to come ([`forming`](super::forming)).
+//! their turn. Backups wait some seconds for the owners of the shared index, where those are about to come ([`index_warmup`](super::forming)).
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -43,7 +43,7 @@ pub enum Unfit {
     /// It answers for slots of the index only.
     #[error("runs no jobs")]
     NoJobs,
-    /// It does not know all that this cluster does: [`Skills`](super::skills::Skills).
+    /// It does not know all that this cluster does: [`Skills`](super::capabilities::Skills).
     #[error("runs an older version, which does not know all that this cluster does")]
     Old,
     #[error("does not reach {0}")]

@@ -10,13 +10,13 @@ use prost::Message as _;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, MachineId, MemberId, PointId, VaultId, WorkerId};
 
-use super::forming::Forming;
+use super::capabilities::Skills;
+use super::capacity::Rooms;
+use super::group_barrier::Moments;
+use super::index_warmup::Forming;
+use super::inventory::{Seen, Sightings};
 use super::limits::{is_host_of, running};
-use super::moments::Moments;
-use super::rooms::Rooms;
 use super::shares::{Given, Said, Shared, Shares};
-use super::sightings::{Seen, Sightings};
-use super::skills::Skills;
 use super::timing::Timing;
 use super::unfinished::Unfinished;
 use crate::state::State;

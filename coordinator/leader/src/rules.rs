@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
 
+use super::inventory::Seen;
 use super::presence::Presence;
-use super::sightings::Seen;
 use crate::state::command::{Command, ItemSpec, MachineAt, MachineSpec, RuleSpec};
 use crate::state::entry::Time;
 use crate::state::rows::Worker;

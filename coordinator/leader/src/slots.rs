@@ -9,7 +9,7 @@
 //! would store them again. So such a worker gets no slots while another one reaches all stores.
 //!
 //! ◆ Once a cycle has begun to free space, a worker that knows no lists of packs gets no slots at all. It would answer with packs that are about to be
-//! deleted. All owners of slots knew lists when the first cycle began ([`super::skills`]). So only a new life of a worker can lack them, and the slots of its
+//! deleted. All owners of slots knew lists when the first cycle began ([`super::capabilities`]). So only a new life of a worker can lack them, and the slots of its
 //! former life answer nobody.
 //!
 //! Two leaders may make the same plan. Each grant names the newest grant that its leader knew, and the log accepts only one of them.

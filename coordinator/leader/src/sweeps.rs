@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
+use super::capabilities::{self, Skills};
 use super::pass::DUE_MAX;
 use super::placement::reaches_store;
 use super::presence::Presence;
-use super::skills::{self, Skills};
 use crate::state::State;
 use crate::state::command::{Command, JobSpec, SweepKind, SweepPart, SweepSpec, Work};
 use crate::state::entry::Time;
@@ -72,7 +72,7 @@ fn if_ready(state: &State, presence: &Presence, now_ms: u64, due: Vec<Command>) 
 
 /// Coordinators and workers that know no lists of packs, or have not said so yet, by name. The first cycle of a cluster waits for them.
 pub fn unready(state: &State, presence: &Presence, now_ms: u64) -> Vec<String> {
-    skills::unready(state, presence, Skills::FOR_LISTS, now_ms)
+    capabilities::unready(state, presence, Skills::FOR_LISTS, now_ms)
 }
 
 /// What frees space in a vault now: the next step of the cycle that runs, or the begin of another one.

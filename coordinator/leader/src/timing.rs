@@ -1,8 +1,8 @@
 //! How long a leader waits for workers, and between two grants of index slots.
 
-use super::forming::HEARD_MS;
+use super::index_warmup::HEARD_MS;
+use super::inventory::SETTLED_MS;
 use super::presence::{BEAT_MS, LEASE_MS, SILENT_MS};
-use super::sightings::SETTLED_MS;
 use super::slots::{BATCH_MS, GRANT_MS, SETTLE_MS};
 
 /// The times of a leader, milliseconds. Workers learn from the leader which of them they have to keep.

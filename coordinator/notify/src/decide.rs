@@ -21,8 +21,8 @@ use crate::state::entry::Time;
 use crate::state::rows::{FailedAt, Item, JobState, Vault};
 use crate::state::{BATCH_MAX, State};
 use crate::store::ENTRY_BYTES_MAX;
+use crate::view::compliance::{Board, ItemState, count};
 use crate::view::convert::item_of;
-use crate::view::standing::{Board, ItemState, count};
 use crate::view::verdict::{self, verdict};
 
 /// How long the first of several things waits for others, milliseconds.

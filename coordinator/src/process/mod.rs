@@ -12,13 +12,13 @@ mod folder;
 mod found;
 mod join;
 mod refound;
-mod remains;
 mod removed;
+mod salvage;
 mod serve;
 
 pub use folder::Folder;
 pub use found::{Founding, found};
 pub use join::{Joining, join};
 pub use refound::{Refounding, refound};
-pub use remains::{Inventory, Remains, RemainsError, key_of_vault, load_cluster_key};
+pub use salvage::{Inventory, Remains, RemainsError, key_of_vault, load_cluster_key};
 pub use serve::{Bound, Embedding, ServeSettings, StartError, serve};

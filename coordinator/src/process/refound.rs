@@ -9,7 +9,7 @@ use tresor_proto::token::ApiToken;
 
 use super::folder::Folder;
 use super::found::{MakeError, first_administrator, write};
-use super::remains::Remains;
+use super::salvage::Remains;
 use crate::security::{Authority, Purpose};
 use crate::state;
 use crate::state::command::MemberSpec;

@@ -16,21 +16,21 @@ use super::entry::Time;
 use super::hosts::HOSTS_FORM;
 use super::left_out::LEFT_OUT_FORM;
 use super::limits::{LimitRule, LimitSubject};
-use super::visits::VISITS_FORM;
+use super::sign_ins::VISITS_FORM;
 
 pub use super::admission::{ApiTokenSpec, JoinTokenSpec, WorkerFacts, WorkerSpec};
+pub use super::backlog::{Copied, PackRun, PartPut, Placed};
 pub use super::conditions::{Fault, Lifecycle, StoreFinding};
 pub use super::groups::{MachinePoint, MachinesDone, Note, Together};
 pub use super::items::{DiskSpec, ItemSpec};
 pub use super::machines::{Hold, Hook, MachineAt, MachineSpec};
 pub use super::outcome::{CommittedPoint, Completion, Examination, Failure, Outcome, VaultClaim};
-pub use super::owed::{Copied, PackRun, PartPut, Placed};
 pub use super::rules::RuleSpec;
+pub use super::sign_ins::VisitSpec;
 pub use super::stores::{FIRST_STORE, PackName, StoreChange, StoreSpec, StoreTask};
 pub use super::sweeps::{
     Adoption, Freed, ListName, ListSaid, SWEEP_PARTS_MAX, Struck, SweepKind, SweepPart, SweepSpec, Swept,
 };
-pub use super::visits::VisitSpec;
 pub use super::work::{JobSpec, MachineTarget, Made, Reach, RestoreTarget, Urgency, Work};
 
 /// A request to change the state.

@@ -16,13 +16,13 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::audit::{Described, points_names};
 use super::command::{Failure, Work};
 use super::entry::Actor;
+use super::indexes::Change::{Comes, Goes};
 use super::reply::{Refusal, Reply};
 use super::rows::{FailedAt, GivenUp, JobState, VaultState};
 use super::sweeps::{
     Cycle, Forgotten, ListName, ListRow, ListSaid, SWEEP_PARTS_MAX, Sweep, SweepKind, SweepPart, SweepSpec, Swept,
 };
 use super::texts::check_batch;
-use super::views::Change::{Comes, Goes};
 use super::{GIVEN_UP_MAX, State};
 
 /// Strikes of which there are still packs.

@@ -16,10 +16,10 @@ use super::audit::{NOTED, STOPPED, TURNED};
 use super::clock::{WRITTEN, settles};
 use super::command::{Command, Work};
 use super::entry::Time;
+use super::indexes::Change;
 use super::reply::{Refusal, Reply};
 use super::rows::{JobState, VaultState};
 use super::texts::check_batch;
-use super::views::Change;
 
 /// What is noted once the points of a vault were compared.
 const COMPARED: &str = "compare dates";

@@ -28,11 +28,11 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::channels::{CHANNELS_MAX, WAITING_MAX};
 use super::command::Work;
 use super::cycles::FORGOTTEN_MAX;
+use super::indexes::Views;
 use super::limits::LIMITS_MAX;
 use super::rows::{JobState, Vault, VaultState};
 use super::rules::RULES_MAX;
-use super::views::Views;
-use super::visits::VISITS_MAX;
+use super::sign_ins::VISITS_MAX;
 use super::{
     ANSWERS_MAX, AUDIT_MAX, ENDED_JOBS_MAX, GIVEN_UP_MAX, ITEMS_MAX, NODES_MAX, OPEN_JOBS_MAX, POINTS_MAX, SLOTS,
     State, TOKENS_MAX, VAULTS_MAX,

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{ItemId, PolicyId, VaultId};
 
 use super::command::MachineSpec;
+use super::indexes::Change;
 use super::machines::Machine;
 use super::reply::{Refusal, Reply};
 use super::rows::Item;
 use super::texts::{check_label, check_labels, check_line, check_path};
-use super::views::Change;
 use super::{ITEMS_MAX, State};
 
 const DISKS_MAX: usize = 128;

@@ -8,12 +8,12 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::{Failure, JobSpec, MachineTarget, RestoreTarget, Work};
 use super::entry::Actor;
+use super::indexes::Change::{Comes, Goes};
 use super::limits::LimitSubject;
 use super::queue::needs;
 use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState, VaultState};
 use super::texts::{check_batch, check_blob, check_label, check_labels, check_line, check_path};
-use super::views::Change::{Comes, Goes};
 use super::{ENDED_JOBS_MAX, OPEN_JOBS_MAX, State};
 
 impl State {

@@ -6,8 +6,8 @@
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 use super::State;
+use super::backlog::{Owed, Placed};
 use super::entry::Time;
-use super::owed::{Owed, Placed};
 
 impl Owed {
     /// Whether it stands for changed keys.

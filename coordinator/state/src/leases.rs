@@ -13,13 +13,13 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::audit::Described;
 use super::command::{CommittedPoint, Completion, Failure, Outcome, VaultClaim, Work};
 use super::entry::{Actor, Time};
-use super::examined::Said;
+use super::indexes::Change::{Comes, Goes};
 use super::reply::{Refusal, Reply};
 use super::rows::{Attempt, FailedAt, Job, JobState, Point, Session, VaultState};
 use super::slots::check_bits;
 use super::stores::{StoreTask, Stores};
 use super::texts::{check_batch, shortened};
-use super::views::Change::{Comes, Goes};
+use super::verify_results::Said;
 use super::{APART_MAX, ATTEMPTS_KEPT, POINTS_MAX, State};
 
 /// Longest text of a failure that is kept, bytes: eight attempts of every remembered job may have one.

@@ -10,9 +10,9 @@
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, VaultId};
 
 use super::State;
+use super::backlog::Copied;
 use super::command::Command;
 use super::entry::Actor;
-use super::owed::Copied;
 use super::reply::{Refusal, Reply};
 use super::texts::check_batch;
 

@@ -21,6 +21,7 @@ mod admission;
 mod adopt;
 mod answers;
 mod audit;
+pub mod backlog;
 pub mod certificates;
 pub mod channels;
 mod clock;
@@ -29,10 +30,10 @@ pub mod conditions;
 mod cycles;
 mod dates;
 mod deleted;
-pub mod examined;
 mod extract;
 pub mod groups;
 mod hosts;
+mod indexes;
 pub(crate) mod invariants;
 mod items;
 mod jobs;
@@ -42,18 +43,18 @@ mod left_out;
 pub mod limits;
 pub mod logs;
 pub mod machines;
-mod mains;
 mod nodes;
 mod outcome;
-pub mod owed;
-mod places;
 mod points;
 mod policies;
 pub mod queue;
 mod refound;
 mod removals;
 pub mod rules;
+pub mod sign_ins;
 mod slots;
+mod store_membership;
+mod store_roles;
 pub mod stores;
 mod subject;
 pub mod sweeps;
@@ -61,8 +62,7 @@ mod swept;
 mod texts;
 mod tokens;
 mod vaults;
-mod views;
-pub mod visits;
+pub mod verify_results;
 mod work;
 
 #[cfg(test)]
@@ -76,27 +76,27 @@ use tresor_vocabulary::ids::{
     ItemId, JobId, MachineId, MemberId, PointId, PolicyId, SessionId, TokenId, VaultId, WorkerId,
 };
 
+use backlog::Owed;
 use certificates::Newest;
 use channels::{Channel, Parcel, Told, ToldOf};
 use command::Command;
 use conditions::Conditions;
 use entry::{Actor, Entry, Time};
 use error::LoadError;
-use examined::Examined;
 use groups::{Note, Together};
+use indexes::Views;
 use limits::{Limit, LimitSubject};
 use machines::{Declined, Machine};
-use owed::Owed;
 use reply::Refusal;
 use rows::{
     Answered, Audited, Cluster, GivenUp, Item, Job, Marks, Member, Point, Policy, Session, Slot, Token, Vault, Worker,
 };
 use rules::Rule;
+use sign_ins::Visit;
 use stores::Stores;
 use sweeps::{Forgotten, Sweep};
 use table::{RowChange, Table};
-use views::Views;
-use visits::Visit;
+use verify_results::Examined;
 
 pub use extract::RowOf;
 pub use points::UNDO_MS;

@@ -7,10 +7,10 @@ use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
 
 use super::command::{ItemSpec, Work};
 use super::entry::{Actor, Time};
+use super::indexes::Change;
 use super::reply::{Refusal, Reply};
 use super::rows::JobState;
 use super::texts::{check_count, check_label, check_path};
-use super::views::Change;
 use super::{ITEMS_MAX, State, is_outside};
 
 /// Mount points of a machine that can be named.

@@ -9,9 +9,9 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId};
 
+use super::backlog::{Copied, Placed};
 use super::entry::Time;
 use super::groups::MachinesDone;
-use super::owed::{Copied, Placed};
 use super::stores::StoreSpec;
 use super::sweeps::{Adoption, Swept};
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use tresor_vocabulary::ids::{PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
+use super::indexes::Change::{Comes, Goes};
 use super::reply::{Refusal, Reply};
 use super::rows::Point;
 use super::texts::{check_batch, check_label};
-use super::views::Change::{Comes, Goes};
 use super::{GIVEN_UP_MAX, State};
 
 /// How long a hidden point can be shown again, milliseconds: seven days, so that a weekend passes before a mistake is final.

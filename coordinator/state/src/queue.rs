@@ -9,11 +9,11 @@ use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId};
 use super::State;
 use super::command::{MachineAt, Reach, Urgency, Work};
 use super::entry::Time;
+use super::indexes::Change::{self, Comes, Goes};
+use super::indexes::{count, put_under};
 use super::machines::Machine;
 use super::rows::{Item, Job, JobState};
 use super::table::Table;
-use super::views::Change::{self, Comes, Goes};
-use super::views::{count, put_under};
 
 /// Where a job can be done.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

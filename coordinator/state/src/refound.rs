@@ -21,13 +21,13 @@ use tresor_vocabulary::ids::{JobId, MemberId, PointId, PolicyId, VaultId};
 use super::audit::{Described, REFOUNDED};
 use super::command::{ApiTokenSpec, Failure, JobSpec, MemberSpec, VaultOrigin, Work};
 use super::entry::{Actor, Time};
+use super::indexes::Change::Goes;
+use super::indexes::Views;
 use super::limits::LimitSubject;
 use super::logs::Logs;
 use super::reply::{Refusal, Reply};
 use super::rows::{Cluster, JobState, Point, VaultState};
 use super::texts::{check_blob, check_label, shortened};
-use super::views::Change::Goes;
-use super::views::Views;
 use super::{FIRST_FORM, State};
 
 /// How far above the newest entry that is known the log goes on: jobs, workers and coordinators have numbers of the log, and what the lost cluster numbered

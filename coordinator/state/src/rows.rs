@@ -105,7 +105,7 @@ pub struct Vault {
     pub catalogue: Option<(Time, SessionId)>,
     /// The log index of the newest change that a catalogue is to say: points came, went, were hidden, held or renamed.
     pub changed: u64,
-    /// The newest verify of the whole vault, at any level. [`Examined`](super::examined::Examined) has the results that
+    /// The newest verify of the whole vault, at any level. [`Examined`](super::verify_results::Examined) has the results that
     /// count.
     pub verified: Option<Verified>,
     /// All bytes put by finished jobs.

@@ -18,8 +18,8 @@ use tresor_vocabulary::ids::SessionId;
 use tresor_vocabulary::level::Level;
 
 use super::entry::Time;
-use super::examined::Look;
 use super::rows::FailedAt;
+use super::verify_results::Look;
 
 /// The form of entries that knows vaults with several stores.
 pub const STORES_FORM: u16 = 7;

@@ -5,7 +5,7 @@
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
 use super::State;
-use super::owed::{Owed, Placed, lacks};
+use super::backlog::{Owed, Placed, lacks};
 use super::stores::Store;
 use super::sweeps::Sweep;
 

@@ -7,10 +7,10 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::command::{JobSpec, VaultSpec, Work};
 use super::entry::Actor;
+use super::indexes::Change::{Comes, Goes};
 use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState, Vault, VaultState};
 use super::texts::{BATCH_MAX, LONG_LINE_MAX, check_batch, check_blob, check_line, check_long_line, check_name};
-use super::views::Change::{Comes, Goes};
 use super::{State, VAULTS_MAX};
 
 impl State {

@@ -6,10 +6,10 @@ use tresor_proto::v1;
 use tresor_vocabulary::address::ADDRESSES_MAX;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, TokenId, VaultId, WorkerId};
 
+use super::compliance::{Board, ItemStanding};
 use super::error::RequestError;
 use super::fields::{disk_path, format, time_text};
 use super::policy::{spec_message, words};
-use super::standing::{Board, ItemStanding};
 use super::{machine, resolve, stores, sweep};
 use crate::lead::placement;
 use crate::lead::presence::{JobProgress, Presence};

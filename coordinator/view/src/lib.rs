@@ -16,6 +16,7 @@
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod catalogue;
+pub mod compliance;
 pub mod convert;
 pub mod error;
 pub mod explain;
@@ -24,7 +25,6 @@ pub mod limits;
 pub mod machine;
 pub mod policy;
 pub mod resolve;
-pub mod standing;
 pub mod status;
 pub mod stores;
 pub mod sweep;

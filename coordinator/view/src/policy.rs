@@ -6,9 +6,9 @@ use std::time::Duration;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, PointId};
 
+use super::compliance::LATE_GRACE_MS;
 use super::error::RequestError;
 use super::fields::{span, span_text, zone};
-use super::standing::LATE_GRACE_MS;
 use crate::lead::plans::{Plan, PlanError, calendar};
 use crate::schedule::preview::{Holds, holds, next_runs};
 use crate::schedule::words::span_words;

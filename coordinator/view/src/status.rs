@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId};
 
+use super::compliance::{Board, ItemStanding};
 use super::convert;
 use super::error::shown;
-use super::standing::{Board, ItemStanding};
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
 use crate::state::State;

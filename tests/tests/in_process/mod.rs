@@ -20,8 +20,8 @@ use tresor_testkit::wait::limit;
 use tresor_tests::random::Random;
 use tresor_vocabulary::ids::random_bytes;
 use tresor_worker::agent::{self, AgentConfig, Membership};
-use tresor_worker::apart::Apart;
 use tresor_worker::backup::Effort;
+use tresor_worker::detached::Apart;
 use tresor_worker::home::StoreConfigs;
 use tresor_worker::live::LiveConfig;
 

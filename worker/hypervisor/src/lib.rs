@@ -10,7 +10,7 @@ use tresor_worker_disk::source;
 use tresor_worker_host::blocking;
 use tresor_worker_host::byte_locks;
 use tresor_worker_host::extent;
-use tresor_worker_lease::apart;
+use tresor_worker_lease::detached;
 use tresor_worker_lease::failure;
 use tresor_worker_lease::job_error;
 use tresor_worker_lease::port;

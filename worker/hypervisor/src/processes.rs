@@ -21,12 +21,12 @@ use tokio::net::UnixStream;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{JobId, PointId, hex, unhex};
 
-use crate::apart::lines;
 use crate::blocking::lock;
 use crate::control::ControlError;
+use crate::detached::lines;
 use crate::failure::Failure;
 use crate::files;
-use crate::live::now::{has_machine, is_needed};
+use crate::live::instant_restore::{has_machine, is_needed};
 use crate::port::{Beat, LeaseId};
 
 /// The file that says what needs a point.

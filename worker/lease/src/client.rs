@@ -262,7 +262,7 @@ impl<C: Channels> Coordinator for Client<C> {
         unfinished: Vec<v1::UnfinishedDisk>,
     ) -> Result<Beat, CallError> {
         let message = v1::BeatRequest {
-            apart: apart.into_iter().map(wire::apart::process).collect(),
+            apart: apart.into_iter().map(wire::detached::process).collect(),
             unfinished,
             ..wire::beat(life, jiff::Timestamp::now().as_millisecond(), leases, shares, rooms)
         };

@@ -1,9 +1,9 @@
 //! The protocol between a worker and the coordinators: leases and reports ([`port`]), their gRPC [`client`], and the errors of an attempt.
 #![allow(missing_docs, reason = "inner crate")]
 
-pub mod apart;
 pub mod calls;
 pub mod client;
+pub mod detached;
 pub mod failure;
 pub mod job_error;
 pub mod listener;

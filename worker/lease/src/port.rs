@@ -3,7 +3,7 @@
 //! Each method makes one try of a call, with a deadline. The caller decides whether to repeat it
 //! ([`CallError::Unanswered`]). Repeating a change is safe, because the coordinator recognises it by job and epoch.
 
-pub mod apart;
+pub mod detached;
 pub mod guest;
 pub mod machine;
 pub mod store;
@@ -33,7 +33,7 @@ use tresor_vocabulary::failure::Kind;
 pub use tresor_vocabulary::ids::Life;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, SessionId, VaultId, WorkerId};
 
-use self::apart::{FilesWork, ServeWork};
+use self::detached::{FilesWork, ServeWork};
 use self::machine::{MachineTarget, MachineWork, MachinesMade, Next, Reached, SeenMachine};
 use self::store::{Copied, OwedRow, StoreTask, StoreWork, VaultStore};
 use self::sweep::{ItemShare, SweepStep, SweepWork, Swept};

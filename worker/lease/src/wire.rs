@@ -1,6 +1,6 @@
 //! Converts between the port's types and the messages of `agent.proto`. Checks everything that arrives, once.
 
-pub mod apart;
+pub mod detached;
 pub mod machine;
 pub mod store;
 pub mod sweep;
@@ -241,8 +241,8 @@ fn work_of(message: WorkMessage) -> Result<Work, String> {
         WorkMessage::Backup(work) | WorkMessage::Machines(work) => Work::Backup(backup_work(work)?),
         WorkMessage::Restore(work) | WorkMessage::RestoreMachine(work) => Work::Restore(restore_work(work)?),
         WorkMessage::StartMachine(work) => Work::Start(restore_work(work)?),
-        WorkMessage::Serve(work) => Work::Serve(apart::serve_work(work)?),
-        WorkMessage::Files(work) => Work::Files(apart::files_work(&work)?),
+        WorkMessage::Serve(work) => Work::Serve(detached::serve_work(work)?),
+        WorkMessage::Files(work) => Work::Files(detached::files_work(&work)?),
         WorkMessage::Verify(work) => Work::Verify(VerifyWork {
             point: some_array("point id", &work.point)?.map(PointId),
             expected: some_array("item id", &work.item)?

@@ -9,7 +9,7 @@ use tresor_worker_disk::source;
 use tresor_worker_host::blocking;
 use tresor_worker_hypervisor::live;
 use tresor_worker_hypervisor::processes;
-use tresor_worker_lease::apart;
+use tresor_worker_lease::detached;
 use tresor_worker_lease::listener;
 use tresor_worker_lease::port;
 use tresor_worker_lease::revoked;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::places::Reach;
 use super::port::Facts;
-use crate::apart::Apart;
 use crate::backup::Effort;
+use crate::detached::Apart;
 use crate::live::LiveConfig;
 use crate::metrics::Metrics;
 use crate::slots::{Slots, SlotsConfig};

@@ -249,7 +249,7 @@ mod tests {
     use tracing_subscriber::layer::SubscriberExt as _;
 
     use super::*;
-    use crate::live::claim::{Held, How};
+    use crate::live::consistency::{Held, How};
     use crate::live::guard::client;
     use crate::live::guard::steps::Told;
 

@@ -22,7 +22,7 @@ use super::work::{place_of, refuse_saved};
 use crate::blocking::blocking;
 use crate::control::manifests::read_logged;
 use crate::live::losses;
-use crate::live::{LiveConfig, LiveError, anew, now};
+use crate::live::{LiveConfig, LiveError, define, instant_restore};
 use crate::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
 use crate::source;
 
@@ -112,7 +112,7 @@ impl Looker {
         let mut plan = outlook(&reader, &manifest, &placed, &to, existing, merge_gap(&opened.url)).await?;
         let taken = placed.iter().find(|placed| placed.exists);
         let taken = taken.map(|placed| LiveError::HasDisks(placed.target.path.clone()));
-        let in_the_way = now::place(&to, format, work.point).err().or(taken);
+        let in_the_way = instant_restore::place(&to, format, work.point).err().or(taken);
         if let Some(error) = in_the_way.filter(|_| starts_now) {
             // The job looks at that before anything else.
             plan.refused.clear();
@@ -132,7 +132,7 @@ impl Looker {
             let looked = async {
                 let config = config.ok_or(LiveError::Off)?.libvirt()?;
                 let replaces = existing != Existing::Refuse;
-                Ok::<_, JobError>(anew::look(&config, &reader, &manifest, machine, replaces).await?)
+                Ok::<_, JobError>(define::look(&config, &reader, &manifest, machine, replaces).await?)
             };
             match looked.await {
                 Ok(warnings) => plan.warnings.extend(warnings),

@@ -15,6 +15,7 @@ mod config;
 mod control;
 mod coordinators;
 pub mod error;
+mod group_backup;
 mod hints;
 mod job;
 pub mod join;
@@ -26,7 +27,6 @@ mod runner;
 mod running;
 mod start;
 mod store_reports;
-mod together;
 pub(crate) mod work;
 
 pub(crate) use tresor_worker_lease::calls;

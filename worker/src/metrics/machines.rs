@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::page::{Page, float, seconds};
-use crate::live::claim::HOLDS;
+use crate::live::consistency::HOLDS;
 use crate::live::plan::Why;
 use crate::live::room::End;
 

@@ -21,7 +21,7 @@ use tresor_proto::v1::FilesAccess;
 use tresor_worker::home::host_name;
 
 use super::login::parse_fingerprint;
-use super::{entrance, first_vault};
+use super::{bootstrap, first_vault};
 use crate::app::App;
 use crate::args::ConsoleArgs;
 use crate::cluster::{Cluster, HomeNode as _, meet};
@@ -195,8 +195,8 @@ pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError
             return pending().await;
         };
         let home = app.home("console")?;
-        let left = Box::pin(entrance::adopt_all(app, &home, &node)).await?;
-        Box::pin(entrance::keep_adopting(app, &home, &node, left)).await;
+        let left = Box::pin(bootstrap::adopt_all(app, &home, &node)).await?;
+        Box::pin(bootstrap::keep_adopting(app, &home, &node, left)).await;
         Ok::<(), CliError>(())
     };
     let mut adopting = pin!(adopting);

@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::config::read_bytes;
 use crate::error::CliError;
 use crate::human;
-use crate::meant::find_item;
+use crate::resolve::find_item;
 use crate::verb::point::named_point;
 
 /// The passphrases in these files: the first line of each.

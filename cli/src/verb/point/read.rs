@@ -7,7 +7,7 @@ use super::shown::PointShown;
 use crate::app::App;
 use crate::args::PointListArgs;
 use crate::error::CliError;
-use crate::meant::find_item;
+use crate::resolve::find_item;
 use crate::screen::Answer;
 use crate::verb::left::Left;
 

@@ -12,7 +12,7 @@ use crate::embedded::{Host, MADE, Place, Seat, Serving, become_node, found};
 use crate::error::CliError;
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::entrance;
+use crate::verb::bootstrap;
 
 pub(crate) async fn take_over(app: &App) -> Result<Answer, CliError> {
     let home = app.home("node take-over")?;
@@ -26,7 +26,7 @@ pub(crate) async fn take_over(app: &App) -> Result<Answer, CliError> {
     }
     let is_moved = place.made_elsewhere()?.is_some();
     let vaults = match is_moved {
-        true => Box::pin(entrance::take_over(app, &home, &place)).await?,
+        true => Box::pin(bootstrap::take_over(app, &home, &place)).await?,
         false => Vec::new(),
     };
     let root = home.root().display().to_string();
@@ -66,7 +66,7 @@ pub(crate) async fn run(app: &App, args: NodeStartArgs) -> Result<Answer, CliErr
     let cluster = app.need_cluster("node start")?;
     // The node tries again to get vaults whose stores are away, and serves the others meanwhile.
     let left = tokio::select! {
-        left = entrance::adopt_all(app, &home, &cluster) => left,
+        left = bootstrap::adopt_all(app, &home, &cluster) => left,
         () = cancel.cancelled() => Ok(Vec::new()),
     };
     let left = left.unwrap_or_else(|error| {
@@ -78,7 +78,7 @@ pub(crate) async fn run(app: &App, args: NodeStartArgs) -> Result<Answer, CliErr
     let ended = tokio::select! {
         error = host.ended() => Some(error),
         () = cancel.cancelled() => None,
-        () = entrance::keep_adopting(app, &home, &cluster, left) => None,
+        () = bootstrap::keep_adopting(app, &home, &cluster, left) => None,
     };
     if let Some(error) = ended {
         return Err(error);

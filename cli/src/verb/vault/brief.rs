@@ -4,13 +4,13 @@ use tresor_proto::v1;
 
 use super::cycle::{Action, Watched, failure};
 use super::filling::{Until, wait};
-use super::sweep::{is_interrupted, meant, verify_due};
+use super::sweep::{is_interrupted, resolve, verify_due};
 use crate::app::App;
 use crate::cluster::Cluster;
 use crate::error::CliError;
 use crate::exit::Failure;
 use crate::human;
-use crate::verb::entrance::follow_stores;
+use crate::verb::bootstrap::follow_stores;
 
 /// Does what a backup would wait for: completes a fail-over that an earlier command has left, and fills the stores in which each backup has to be.
 ///

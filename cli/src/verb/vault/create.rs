@@ -21,7 +21,7 @@ use crate::args::VaultCreateArgs;
 use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::entrance::{Adding, NewVault};
+use crate::verb::bootstrap::{Adding, NewVault};
 
 #[derive(Serialize)]
 struct Created {

@@ -13,7 +13,7 @@ use crate::args::{KeyAddArgs, KeyRemoveArgs, KeyRotateArgs, KeyVerb};
 use crate::error::{CliError, Doing as _};
 use crate::human::{self, Table};
 use crate::screen::Answer;
-use crate::verb::entrance::lend_anew;
+use crate::verb::bootstrap::lend_anew;
 use crate::verb::wait_done;
 
 /// The option for a file with the new passphrase of a slot.

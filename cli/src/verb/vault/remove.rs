@@ -14,7 +14,7 @@ use crate::confirm::ask;
 use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::entrance::{DELETING, adopt};
+use crate::verb::bootstrap::{DELETING, adopt};
 use crate::verb::wait_done;
 
 #[derive(Serialize)]

@@ -21,7 +21,7 @@ use crate::confirm::confirm;
 use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::entrance::follow_stores;
+use crate::verb::bootstrap::follow_stores;
 use crate::verb::job::{Finished, finish};
 use crate::verb::status::store_fault;
 use crate::verb::wait_new;

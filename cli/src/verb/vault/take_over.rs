@@ -11,7 +11,7 @@ use crate::app::App;
 use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
-use crate::verb::entrance::Adding;
+use crate::verb::bootstrap::Adding;
 
 #[derive(Serialize)]
 struct Former {

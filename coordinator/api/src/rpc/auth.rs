@@ -22,7 +22,7 @@ use tresor_vocabulary::ids::{MemberId, TokenId, WorkerId};
 
 use super::caller::Caller;
 use super::forward;
-use super::guesses::{Guesses, Place};
+use super::login_throttle::{Guesses, Place};
 use super::metrics::Denied;
 use super::permissions::{Access, LOCAL};
 use crate::node::{Handle, NodeError};
@@ -31,7 +31,7 @@ use crate::security::token::{ApiToken, TokenHash};
 use crate::state::State;
 use crate::state::entry::{Actor, Time};
 use crate::state::rows::{Token, TokenUse};
-use crate::state::visits::Visit;
+use crate::state::sign_ins::Visit;
 
 /// What everybody hears whose token is not good, whatever is wrong with it.
 const NOT_GOOD: &str = "this cluster does not accept the token";

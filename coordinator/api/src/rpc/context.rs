@@ -7,9 +7,9 @@ use tonic::{Request, Response, Status};
 use tresor_vocabulary::ids::VaultId;
 
 use super::caller::Caller;
+use super::host_probe::Looks;
 use super::kinds::Kind;
 use super::lent::LentKeys;
-use super::looks::Looks;
 use super::refused::{Answer, Refused};
 use super::traces::Traces;
 use crate::clocks::Clock;

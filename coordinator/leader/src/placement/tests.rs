@@ -358,7 +358,7 @@ fn jobs_of_a_vault_without_a_key_wait_until_a_command_lends_it() {
 
 #[test]
 fn backups_wait_for_the_owners_of_the_index_and_other_jobs_do_not() {
-    use crate::forming::WAIT_MS;
+    use crate::index_warmup::WAIT_MS;
 
     let (mut story, mut presence, plans, workers) = story();
     let item = story.protects("web", MAIN, None);

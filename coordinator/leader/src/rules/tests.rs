@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use tresor_vocabulary::ids::{PolicyId, WorkerId};
 
 use super::*;
-use crate::sightings::Doing;
+use crate::inventory::Doing;
 use crate::state::entry::Actor;
 use crate::testing::{Acts as _, MAIN, Story, item_spec};
 

@@ -1,8 +1,8 @@
 use tresor_vocabulary::ids::VaultId;
 
 use super::*;
+use crate::capabilities::Skills;
 use crate::presence::LEASE_MS;
-use crate::skills::Skills;
 use crate::state::command::{SweepSpec, WorkerFacts};
 use crate::state::entry::Actor;
 use crate::state::rows::Slot;

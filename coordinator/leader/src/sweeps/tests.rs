@@ -6,7 +6,7 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, MemberId, PointId, WorkerId};
 
 use super::*;
-use crate::rooms::Room;
+use crate::capacity::Room;
 use crate::state::UNDO_MS;
 use crate::state::command::{Completion, Failure, Freed, ListSaid, Outcome, Struck, Swept};
 use crate::state::entry::Actor;

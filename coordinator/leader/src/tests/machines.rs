@@ -3,8 +3,8 @@
 use tresor_vocabulary::ids::MachineId;
 
 use super::*;
+use crate::inventory::{Doing, SETTLED_MS, Seen};
 use crate::pass::due_groups;
-use crate::sightings::{Doing, SETTLED_MS, Seen};
 use crate::state::command::{MachineAt, MachineSpec, Together};
 use crate::state::groups::TOGETHER_MAX;
 use crate::testing::item_spec;

@@ -14,15 +14,15 @@ use tresor_vocabulary::rule::{Rule, holds};
 
 use super::clock::{Agreement, Clock, STEADY, Stamp, median};
 use super::error::NodeError;
-use super::forms;
 use super::handle::{Applied, Leadership, MemberStanding, Membership, SnapshotCounts, Standing};
+use super::log_versions;
 use super::machine::StateMachine;
+use crate::lead::capabilities::Skills;
 use crate::lead::certificates;
 use crate::lead::pass::{self, Cursor};
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
 use crate::lead::rules;
-use crate::lead::skills::Skills;
 use crate::lead::slots::Moves;
 use crate::lead::timing::Timing;
 use crate::lead::{copies, hosts, sweeps};
@@ -299,7 +299,7 @@ impl<T: Tables> Driver<T> {
         let raised = read(&shared).marks().form;
         let members = self.core.membership().members.keys().copied();
         let others = members.filter(|member| *member != self.core.id());
-        let raise = forms::before(command.form(), raised, others, &self.forms)
+        let raise = log_versions::before(command.form(), raised, others, &self.forms)
             .map_err(|behind| NodeError::Refused(too_old(&read(&shared), &behind)))?;
         let mut clock = self.clock.take().expect("it was looked at above");
         let stamp = self.stamp(&mut clock, &read(&shared), now);

@@ -5,9 +5,9 @@
 pub mod clock;
 pub mod driver;
 pub mod error;
-pub mod forms;
 pub mod handle;
 pub mod inbox;
+pub mod log_versions;
 pub mod machine;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]

@@ -18,14 +18,14 @@ use super::policy::{self, Peer};
 use super::proposals::{Asked, Proposals};
 use super::reads::Reads;
 use super::snapshots::Receiving;
-use super::storage::Shelf;
+use super::storage::RaftStorage;
 use super::{ChangeLost, Config, Machine, bridge};
 use crate::store::tables::Tables;
 use crate::store::{ENTRY_BYTES_MAX, Membership, Position, Store};
 
 /// A member.
 pub struct Core<M: Machine, T: Tables> {
-    pub(super) node: RawNode<Shelf<T>>,
+    pub(super) node: RawNode<RaftStorage<T>>,
     pub(super) machine: M,
     pub(super) me: MemberId,
     pub(super) config: Config,
@@ -61,7 +61,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
             .validate()
             .map_err(|error| CoreError::Config(error.to_string()))?;
         let is_alone = membership.voters.iter().eq([&me]) && !membership.is_joint();
-        let mut node = RawNode::new(&settings, Shelf::new(store), &bridge::logger()).map_err(failed)?;
+        let mut node = RawNode::new(&settings, RaftStorage::new(store), &bridge::logger()).map_err(failed)?;
         if is_alone {
             // Nobody else can lead, so do not wait for anybody.
             node.campaign().map_err(failed)?;

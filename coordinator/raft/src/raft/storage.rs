@@ -15,7 +15,7 @@ use super::members;
 use crate::store::tables::Tables;
 use crate::store::{Entry, EntryKind, HardState, Outgoing, Store, StoreError};
 
-pub(super) struct Shelf<T: Tables> {
+pub(super) struct RaftStorage<T: Tables> {
     pub(super) store: Store<T>,
     /// Views that raft-rs was told about, whose message is not sent yet.
     prepared: RefCell<BTreeMap<MemberId, Outgoing<T::View>>>,
@@ -24,7 +24,7 @@ pub(super) struct Shelf<T: Tables> {
     trouble: RefCell<Option<StoreError>>,
 }
 
-impl<T: Tables> Shelf<T> {
+impl<T: Tables> RaftStorage<T> {
     pub(super) fn new(store: Store<T>) -> Self {
         Self {
             store,
@@ -51,7 +51,7 @@ fn unavailable<V>(error: StorageError) -> raft::Result<V> {
     Err(raft::Error::Store(error))
 }
 
-impl<T: Tables> Storage for Shelf<T> {
+impl<T: Tables> Storage for RaftStorage<T> {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let hard = self.store.hard();
         Ok(RaftState {

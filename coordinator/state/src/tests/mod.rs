@@ -4,7 +4,6 @@
 //! changed nothing but the clock and the audit trail; that the changed rows are all the rows that changed.
 
 mod answers;
-mod apart;
 mod audit;
 mod bounds;
 mod catalogue;
@@ -12,8 +11,8 @@ mod channels;
 mod clock;
 mod commits;
 mod dates;
+mod detached;
 mod entries;
-mod examined;
 mod golden;
 mod hosts;
 mod items;
@@ -22,7 +21,6 @@ mod leases;
 mod limits;
 mod logs;
 mod machines;
-mod mains;
 mod memory;
 mod nodes;
 mod player;
@@ -31,13 +29,15 @@ mod policies;
 mod properties;
 mod refound;
 mod samples;
+mod sign_ins;
 mod slots;
+mod store_roles;
 mod stores;
 mod story;
 mod sweeps;
 mod tokens;
 mod vaults;
-mod visits;
+mod verify_results;
 
 use std::collections::BTreeMap;
 

@@ -272,7 +272,7 @@ impl Player {
                 harmed: if self.dice.one_in(3) { self.points() } else { Vec::new() },
                 findings: self.dice.below(2),
                 is_all: self.dice.one_in(2),
-                damage: super::examined::damage(&[u32::from(self.dice.one_in(2))]),
+                damage: super::verify_results::damage(&[u32::from(self.dice.one_in(2))]),
                 damage_is_all: self.dice.one_in(2),
             }),
             Some(Work::Verify { .. }) => Outcome::Verified {
@@ -614,7 +614,7 @@ impl Player {
                     let command = match self.dice.below(3) {
                         0 => Command::note("look", ""),
                         1 => Command::EndVisit { visit },
-                        _ => super::visits::signs_in(&self.bench, of, visit),
+                        _ => super::sign_ins::signs_in(&self.bench, of, visit),
                     };
                     (Actor::Token(of), command)
                 }

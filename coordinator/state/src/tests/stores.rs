@@ -5,7 +5,7 @@ mod keys;
 mod left_out;
 
 use super::*;
-use crate::owed::Behind;
+use crate::backlog::Behind;
 use crate::stores::{Store, Stores};
 use tresor_proto::damage::{Damage, FrameAt, Span};
 

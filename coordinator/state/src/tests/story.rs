@@ -1,18 +1,18 @@
 //! A game that has a row of every table and an entry of every kind: what the golden encodings are of.
 
-mod apart;
 mod conditions;
 mod copies;
+mod detached;
 mod hosts;
 mod left_out;
-mod visits;
+mod sign_ins;
 
-pub(super) use apart::apart;
 pub(super) use conditions::conditions;
 pub(super) use copies::copies;
+pub(super) use detached::detached;
 pub(super) use hosts::hosts;
 pub(super) use left_out::left_out;
-pub(super) use visits::visits;
+pub(super) use sign_ins::visits;
 
 use tresor_vocabulary::ids::{MachineId, TokenId, VaultId};
 
@@ -395,7 +395,7 @@ pub(super) fn story() -> (Vec<Entry>, Bench) {
             harmed: vec![point_id(5)],
             findings: 2,
             is_all: true,
-            damage: super::examined::damage(&[1, 2]),
+            damage: super::verify_results::damage(&[1, 2]),
             damage_is_all: false,
         }),
     );
@@ -408,7 +408,7 @@ pub(super) fn story() -> (Vec<Entry>, Bench) {
         leased,
         Outcome::TakenOver {
             claim: claim(2),
-            damage: super::examined::damage(&[1, 9]),
+            damage: super::verify_results::damage(&[1, 9]),
         },
     );
     (bench.log.take().unwrap(), bench)

@@ -4,9 +4,9 @@ use tresor_vocabulary::ids::ItemId;
 
 use super::Explanation;
 use super::job::explain_job;
+use crate::compliance::Board;
 use crate::convert;
 use crate::error::{RequestError, found};
-use crate::standing::Board;
 use crate::state::rows::VaultState;
 use crate::status::{Seen, failing_because, never_because, unscheduled_because};
 

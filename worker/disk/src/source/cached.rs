@@ -6,7 +6,7 @@ use rustix::fs::{Advice, SeekFrom};
 use rustix::io::ReadWriteFlags;
 use tresor_vocabulary::ids::random_bytes;
 
-use super::steady::Watched;
+use super::change_check::Watched;
 
 /// Places at which a file is asked whether it is cached.
 const CACHE_SAMPLES: u64 = 64;

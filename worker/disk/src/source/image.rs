@@ -11,9 +11,9 @@ use bytes::BytesMut;
 use rustix::fs::{FileType, Mode, OFlags};
 
 use super::cached::is_cached;
+use super::change_check::{Watched, all_steady};
 use super::header::{self, Backing, HeaderError};
 use super::raw::check_size;
-use super::steady::{Watched, all_steady};
 use super::{DiskFormat, DiskSource, Extent, SourceDescription, SourceError, SourceSpec, Steadiness, check_range};
 use crate::blocking::blocking;
 use crate::nbd::NbdError;

@@ -5,17 +5,17 @@
 
 mod above;
 mod cached;
+mod change_check;
 pub(crate) mod device_users;
 mod error;
 mod first_sector;
 mod format;
+mod format_hint;
 mod header;
 mod hyperv;
 mod image;
 pub mod in_use;
-mod likeness;
 mod raw;
-mod steady;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -31,11 +31,11 @@ pub use error::SourceError;
 pub use error::io_kind;
 pub(crate) use first_sector::first_sector;
 pub use format::{DiskFormat, UnknownFormat, other_by_name};
+pub use format_hint::Likeness;
 pub use header::qcow2::{DATA_FILE, ENCRYPTED, EXTENSION_FILLED};
 pub(crate) use hyperv::widen_sectors;
 use image::ImageSource;
 pub use image::{Chain, examine};
-pub use likeness::Likeness;
 
 /// What a qcow2 image stands on.
 #[derive(Debug, Clone, PartialEq, Eq)]

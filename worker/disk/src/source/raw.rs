@@ -18,7 +18,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use tresor_storage::bounds::DISK_SIZE_MAX;
 
 use super::cached::is_cached;
-use super::steady::Watched;
+use super::change_check::Watched;
 use super::{
     Direct, DirectSource, DiskFormat, DiskSource, Extent, Likeness, SourceDescription, SourceError, SourceSpec,
     Steadiness,

@@ -19,7 +19,7 @@ use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, random_bytes};
 
 use super::attached::Attached;
-use super::claim::{Held, How, claim, outcome, stood_still};
+use super::consistency::{Held, How, claim, outcome, stood_still};
 use super::domain::{Domain, DomainDisk, Failing};
 use super::guard::client::Guard;
 use super::guard::steps::{Hold, Order, Told};
@@ -32,7 +32,7 @@ use super::room::{Bounds, End, check_before};
 use super::source::LiveSource;
 use super::traces::{self, Which};
 use super::xml::Element;
-use super::{LiveError, MachineConfig, bitmaps, janitor, name, orders};
+use super::{LiveError, MachineConfig, bitmaps, janitor, libvirt_xml, name};
 use crate::blocking::blocking;
 use crate::extent::Extent;
 use crate::files;
@@ -144,7 +144,7 @@ impl Prepared {
                 name: hook.name.clone(),
                 limit: hook.limit,
             }),
-            backup: orders::backup(&plan, machine, &socket, &scratch, draw).to_string(),
+            backup: libvirt_xml::backup(&plan, machine, &socket, &scratch, draw).to_string(),
             socket: socket.to_string_lossy().into_owned(),
             scratch,
             qmp: match &work.at {

@@ -27,12 +27,12 @@
 //! ```
 //! Begin with `job`.
 
-pub mod anew;
 pub mod attached;
 pub mod bare;
 mod bitmaps;
-pub mod claim;
 mod config;
+pub mod consistency;
+pub mod define;
 pub mod definition;
 pub mod discover;
 pub mod domain;
@@ -40,16 +40,16 @@ mod error;
 pub mod guard;
 pub mod hooks;
 pub mod hypervisor;
+pub mod instant_restore;
 mod janitor;
 pub mod job;
 pub mod leftovers;
+pub mod libvirt_xml;
 pub mod look;
 mod losses;
 pub mod name;
 mod nodes;
-pub mod now;
 pub mod off;
-pub mod orders;
 pub mod past;
 pub mod plan;
 mod pull;

@@ -12,7 +12,7 @@ use tresor_vocabulary::ids::MachineId;
 
 use super::domain::{Domain, DomainError};
 use super::hypervisor::{Guest, Hypervisor, HypervisorError, Job, Pause, Pulled, State};
-use super::orders::redefinition;
+use super::libvirt_xml::redefinition;
 use super::plan::left_out;
 use super::xml::Element;
 use super::{bitmaps, pull};

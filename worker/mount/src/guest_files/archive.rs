@@ -7,13 +7,13 @@
 //! A header of kind `x` tells more of the next one: lines LENGTH KEY=VALUE.
 //! ```
 
-pub(super) mod sieve;
+pub(super) mod filter;
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-use super::wire::Nonsense;
+use super::wire::ProtocolError;
 
 const BLOCK: usize = 512;
 /// Longest description of one file: extended attributes have 64 KiB each, and few files have more than some.
@@ -122,7 +122,7 @@ impl Archive {
     }
 
     /// The next piece; none as long as more has to come.
-    pub(super) fn take(&mut self) -> Result<Option<Piece>, Nonsense> {
+    pub(super) fn take(&mut self) -> Result<Option<Piece>, ProtocolError> {
         loop {
             match &mut self.state {
                 State::End => return Ok(Some(Piece::End)),
@@ -184,7 +184,7 @@ impl Archive {
     }
 
     /// Takes a header. Gives the member that begins with it, unless it only tells more of the next one.
-    fn header(&mut self, header: &[u8]) -> Result<Option<Member>, Nonsense> {
+    fn header(&mut self, header: &[u8]) -> Result<Option<Member>, ProtocolError> {
         if header.iter().all(|byte| *byte == 0) {
             self.state = State::End;
             return Ok(None);
@@ -195,25 +195,26 @@ impl Archive {
         if kind == b'x' || kind == b'g' {
             let length = usize::try_from(length).ok().filter(|length| *length <= MORE_MAX);
             self.state = State::More {
-                length: length.ok_or(Nonsense("a file of the archive has too many attributes"))?,
+                length: length.ok_or(ProtocolError("a file of the archive has too many attributes"))?,
                 is_global: kind == b'g',
             };
             return Ok(None);
         }
         let more = std::mem::take(&mut self.more);
         let told = |key: &str| more.get(key.as_bytes());
-        let said = |key: &str| -> Result<Option<u64>, Nonsense> { told(key).map(|value| decimal(value)).transpose() };
+        let said =
+            |key: &str| -> Result<Option<u64>, ProtocolError> { told(key).map(|value| decimal(value)).transpose() };
         let stored = said("size")?.unwrap_or(length);
         if stored > i64::MAX as u64 {
             return Err(WRONG);
         }
         let is_sparse = told("GNU.sparse.major").is_some_and(|major| major == b"1");
         if !is_sparse && told("GNU.sparse.size").is_some() {
-            return Err(Nonsense("the archive has a sparse file of an old form"));
+            return Err(ProtocolError("the archive has a sparse file of an old form"));
         }
         let path = told("GNU.sparse.name").or_else(|| told("path")).cloned();
         let link = || told("linkpath").cloned().unwrap_or_else(|| text(&header[157..257]));
-        let device = || -> Result<(u32, u32), Nonsense> {
+        let device = || -> Result<(u32, u32), ProtocolError> {
             let part = |bytes: &[u8]| u32::try_from(number(bytes)?).map_err(|_| WRONG);
             Ok((part(&header[329..337])?, part(&header[337..345])?))
         };
@@ -227,7 +228,7 @@ impl Archive {
             b'6' => Kind::Pipe,
             _ => Kind::Other,
         };
-        let id = |key: &str, bytes: &[u8]| -> Result<u32, Nonsense> {
+        let id = |key: &str, bytes: &[u8]| -> Result<u32, ProtocolError> {
             let id = said(key)?.map_or_else(|| number(bytes), Ok)?;
             u32::try_from(id).map_err(|_| WRONG)
         };
@@ -262,8 +263,8 @@ impl Archive {
     }
 }
 
-const WRONG: Nonsense = Nonsense("a header of the archive is wrong");
-const WRONG_MAP: Nonsense = Nonsense("a sparse file of the archive has a wrong map");
+const WRONG: ProtocolError = ProtocolError("a header of the archive is wrong");
+const WRONG_MAP: ProtocolError = ProtocolError("a sparse file of the archive has a wrong map");
 
 impl Contents {
     fn new(left: u64, mut parts: Parts) -> Self {
@@ -309,13 +310,13 @@ fn path_of(header: &[u8]) -> Vec<u8> {
     }
 }
 
-fn decimal(bytes: &[u8]) -> Result<u64, Nonsense> {
+fn decimal(bytes: &[u8]) -> Result<u64, ProtocolError> {
     let text = std::str::from_utf8(bytes).ok();
     text.and_then(|text| text.parse().ok()).ok_or(WRONG)
 }
 
 /// A number of a header: octal digits. GNU's tar writes larger ones with their first bit set.
-fn number(field: &[u8]) -> Result<u64, Nonsense> {
+fn number(field: &[u8]) -> Result<u64, ProtocolError> {
     if field[0] & 0x80 != 0 {
         let bytes = field.last_chunk::<8>().ok_or(WRONG)?;
         return Ok(u64::from_be_bytes(*bytes) & (u64::MAX >> u32::from(field.len() == 8)));
@@ -327,19 +328,19 @@ fn number(field: &[u8]) -> Result<u64, Nonsense> {
     }
 }
 
-fn check_sum(header: &[u8]) -> Result<(), Nonsense> {
+fn check_sum(header: &[u8]) -> Result<(), ProtocolError> {
     let summed = header.iter().enumerate();
     // The sum itself counts as spaces.
     let summed = summed.map(|(at, byte)| u64::from(if (148..156).contains(&at) { b' ' } else { *byte }));
     match summed.sum::<u64>() == number(&header[148..156])? {
         true => Ok(()),
-        false => Err(Nonsense("a header of the archive has a wrong checksum")),
+        false => Err(ProtocolError("a header of the archive has a wrong checksum")),
     }
 }
 
 /// Lines `LENGTH KEY=VALUE`, where the length counts the whole line.
-fn records(mut bytes: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Nonsense> {
-    let wrong = Nonsense("an attribute of the archive is wrong");
+fn records(mut bytes: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, ProtocolError> {
+    let wrong = ProtocolError("an attribute of the archive is wrong");
     let mut records = BTreeMap::new();
     while !bytes.is_empty() {
         let space = bytes.iter().take(20).position(|byte| *byte == b' ').ok_or(wrong)?;
@@ -367,7 +368,7 @@ fn time_of(bytes: &[u8]) -> Option<(i64, u32)> {
 }
 
 /// How many lines the map of a sparse file has. The first one tells it, and may not be there yet.
-fn lines_of(map: &[u8]) -> Result<Option<u64>, Nonsense> {
+fn lines_of(map: &[u8]) -> Result<Option<u64>, ProtocolError> {
     match map.iter().take(21).position(|byte| *byte == b'\n') {
         Some(length) => Ok(Some(decimal(&map[..length])?.saturating_mul(2).saturating_add(1))),
         None if map.len() > 20 => Err(WRONG_MAP),
@@ -377,9 +378,9 @@ fn lines_of(map: &[u8]) -> Result<Option<u64>, Nonsense> {
 
 /// The map of a sparse file: numbers in lines, first how many parts follow, then the offset and the length of each. Gives the parts, and what the map takes with what
 /// fills it up. None as long as more has to come.
-fn map_of(bytes: &[u8]) -> Result<Option<(Parts, usize)>, Nonsense> {
+fn map_of(bytes: &[u8]) -> Result<Option<(Parts, usize)>, ProtocolError> {
     let mut at = 0;
-    let mut next = || -> Result<Option<u64>, Nonsense> {
+    let mut next = || -> Result<Option<u64>, ProtocolError> {
         let Some(length) = bytes[at..].iter().take(21).position(|byte| *byte == b'\n') else {
             return match bytes.len() - at > 20 || at > MAP_MAX {
                 true => Err(WRONG_MAP),
@@ -480,7 +481,7 @@ pub(super) mod tests {
     /// Offsets and what lies there.
     type Stretches = Vec<(u64, Vec<u8>)>;
 
-    pub(super) fn read(bytes: &[u8], at_once: usize) -> Result<Vec<(Member, Stretches)>, Nonsense> {
+    pub(super) fn read(bytes: &[u8], at_once: usize) -> Result<Vec<(Member, Stretches)>, ProtocolError> {
         let mut archive = Archive::new();
         let mut members: Vec<(Member, Stretches)> = Vec::new();
         for piece in bytes.chunks(at_once) {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 
 use super::archive::{Archive, Kind, Piece};
-use super::wire::Nonsense;
+use super::wire::ProtocolError;
 use super::{Archived, FilesError, GuestPath};
 
 /// What stands for the holes of a sparse file.
@@ -70,7 +70,7 @@ async fn next(mut file: Coming) -> Result<Option<(Bytes, Coming)>, FilesError> {
             Some(Piece::End) => file.is_over = true,
             None => match file.pieces.next().await.transpose()? {
                 Some(piece) => file.archive.feed(&piece),
-                None => return Err(Nonsense("the archive ends too early").into()),
+                None => return Err(ProtocolError("the archive ends too early").into()),
             },
         }
     }
@@ -130,6 +130,6 @@ mod tests {
         let two = vec![member("f", b'0', &[], b"a"), member("g", b'0', &[], b"b"), END.to_vec()];
         assert!(matches!(read(two).await, Err(FilesError::NoFile(_))));
         let cut = read(vec![member("f", b'0', &[], b"abc")]).await;
-        assert!(matches!(cut, Err(FilesError::Nonsense(_))), "{cut:?}");
+        assert!(matches!(cut, Err(FilesError::ProtocolError(_))), "{cut:?}");
     }
 }

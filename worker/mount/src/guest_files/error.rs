@@ -5,7 +5,7 @@ use std::io;
 use tresor_vocabulary::failure::Kind;
 
 use super::path::{GuestPath, PathError};
-use super::wire::Nonsense;
+use super::wire::ProtocolError;
 use crate::error::WorkerError;
 use crate::qemu::QemuError;
 
@@ -26,7 +26,7 @@ pub enum FilesError {
     Silent,
     /// The image says something that cannot be.
     #[error(transparent)]
-    Nonsense(#[from] Nonsense),
+    ProtocolError(#[from] ProtocolError),
     /// It has more disks than the image takes.
     #[error("the point has {0} disks, and files can be read of {most} at most", most = super::DISKS_MAX)]
     Disks(usize),
@@ -121,7 +121,7 @@ impl FilesError {
             Self::Full { .. } => Kind::Full,
             Self::Write { source, .. } | Self::Host(source) => crate::source::io_kind(source),
             Self::Worker { kind, .. } => *kind,
-            Self::Nonsense(_)
+            Self::ProtocolError(_)
             | Self::Disks(_)
             | Self::Path(_)
             | Self::NoFile(_)

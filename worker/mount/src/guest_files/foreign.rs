@@ -2,10 +2,10 @@
 
 use tresor_vocabulary::escaped::escaped;
 
-use super::archive::sieve::Sieve;
+use super::archive::filter::Sieve;
 use super::archive::{self, Archive};
+use super::mounts::{candidates, of_linux, several};
 use super::path::GuestPath;
-use super::places::{candidates, of_linux, several};
 use super::registry;
 use super::wire::{Device, Listing, Piece, Reply, devices};
 

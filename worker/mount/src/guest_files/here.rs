@@ -15,10 +15,10 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::ids::{JobId, PointId, random_bytes};
 
 use super::Image;
-use super::desk::{Desk, IDLE_MAX, Notes, Reading, Seat};
+use super::open_points::{Desk, IDLE_MAX, Notes, Reading, Seat};
 use super::service::FilesService;
 use crate::blocking::lock;
-use crate::port::apart::TicketSecret;
+use crate::port::detached::TicketSecret;
 
 /// How long a ticket counts, milliseconds.
 const HOUR_MS: u64 = 60 * 60 * 1000;

@@ -11,14 +11,14 @@
 
 mod archive;
 mod contents;
-mod desk;
 mod error;
 mod foreign;
 mod here;
 mod image;
 mod monitor;
+mod mounts;
+mod open_points;
 mod path;
-mod places;
 mod port;
 mod registry;
 mod remote;
@@ -35,22 +35,22 @@ use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
 use zeroize::Zeroizing;
 
-pub use desk::{Notes, Seen};
 pub use error::FilesError;
 pub use foreign::read_foreign;
 pub use here::FilesHere;
 pub use image::{Image, image};
+pub use open_points::{Notes, Seen};
 pub use path::{GuestPath, PathError};
 pub use remote::RemotePoint;
 pub use unpack::{UnpackOptions, Unpacked, check_room, unpack};
-pub use wire::{FileKind, Nonsense};
+pub use wire::{FileKind, ProtocolError};
 
-pub use desk::{Desk, Reading};
+pub use open_points::{Desk, Reading};
 pub use service::FilesService;
 
-use archive::sieve::{Telling, sieved};
+use archive::filter::{Telling, sieved};
+use mounts::{Place, System, candidates, led_by_drive, name_of, named_root, of_linux, of_windows, several};
 use path::{Step, Way};
-use places::{Place, System, candidates, led_by_drive, name_of, named_root, of_linux, of_windows, several};
 use port::{Answer, Ports, Question, said, unreadable};
 use vm::Memory;
 use wire::{Device, Found, Listing, TEXT_MAX, devices};
@@ -246,8 +246,8 @@ impl OpenPoint {
                     true => of_windows(devices, system.device, &registry::drives(&text)),
                     false => {
                         let places = of_linux(devices, (system.device, &system.root), &text);
-                        complaints.extend(places::unmounted(&text, &places));
-                        binds = places::binds(&text);
+                        complaints.extend(mounts::unmounted(&text, &places));
+                        binds = mounts::binds(&text);
                         places
                     }
                 }
@@ -508,7 +508,7 @@ impl OpenPoint {
         let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let kib = std::str::from_utf8(&text[..digits]).ok();
         let kib = kib.and_then(|kib| kib.parse::<u64>().ok());
-        let kib = kib.ok_or(Nonsense("a file takes no number of bytes"))?;
+        let kib = kib.ok_or(ProtocolError("a file takes no number of bytes"))?;
         Ok(kib.saturating_mul(1 << 10))
     }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tokio::io::BufReader;
 use tokio::net::UnixStream;
 
-use crate::apart::lines;
+use crate::detached::lines;
 
 /// Why a machine stands still.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use super::error::FilesError;
 use super::image::Image;
 use super::vm::{Memory, PORTS, Runner, Vm};
-use super::wire::{End, Nonsense, Piece, Reply, TEXT_MAX, word};
+use super::wire::{End, Piece, ProtocolError, Reply, TEXT_MAX, word};
 use crate::blocking::lock;
 use crate::nbd::server::Exported;
 
@@ -191,7 +191,7 @@ impl Ports {
         while let Some(piece) = answer.next().await? {
             text.extend_from_slice(&piece);
             if text.len() > most {
-                return Err(Nonsense("an answer is too long").into());
+                return Err(ProtocolError("an answer is too long").into());
             }
         }
         Ok((text, answer.end()))

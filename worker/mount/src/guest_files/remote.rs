@@ -10,7 +10,7 @@ use tresor_proto::v1::{self, ErrorInfo};
 use tresor_vocabulary::causes::innermost;
 use tresor_vocabulary::failure::Kind;
 
-use super::archive::sieve::{Telling, sieved};
+use super::archive::filter::{Telling, sieved};
 use super::service::JOB;
 use super::{Archived, Entries, Entry, FileKind, FilesError, GuestPath, Passphrases, Tree, Volume};
 

@@ -13,8 +13,8 @@ use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::JobId;
 use zeroize::Zeroizing;
 
-use super::archive::sieve::Telling;
-use super::desk::{Desk, Opened, Reading, Seen};
+use super::archive::filter::Telling;
+use super::open_points::{Desk, Opened, Reading, Seen};
 use super::{Entry, FilesError, GuestPath, Tree, Volume};
 
 /// Passphrases of one call.
@@ -233,7 +233,7 @@ mod tests {
     use tresor_vocabulary::consistency::Consistency;
     use tresor_vocabulary::ids::{ItemId, PointId, SessionId, VaultId};
 
-    use super::super::desk::Notes;
+    use super::super::open_points::Notes;
     use super::super::{FilesHere, Image};
     use super::*;
 

@@ -437,7 +437,7 @@ mod tests {
 
     use futures::stream;
 
-    use super::super::archive::sieve::{Telling, sieved};
+    use super::super::archive::filter::{Telling, sieved};
     use super::super::archive::tests::{END, member};
     use super::*;
 

@@ -40,7 +40,7 @@ pub(super) fn is_for_windows(target: &[u8]) -> bool {
 /// Why the image is not believed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the image gave an invalid answer: {0}")]
-pub struct Nonsense(pub(super) &'static str);
+pub struct ProtocolError(pub(super) &'static str);
 
 /// A word of a question: plain bytes as they are, others as `\0ooo`.
 pub(super) fn word(bytes: &[u8]) -> String {
@@ -95,7 +95,7 @@ impl Reply {
     }
 
     /// The next piece; none as long as more has to come.
-    pub(super) fn take(&mut self) -> Result<Option<Piece>, Nonsense> {
+    pub(super) fn take(&mut self) -> Result<Option<Piece>, ProtocolError> {
         if self.end.is_none() {
             let token = self.token.as_bytes();
             match find(&self.buffer, token) {
@@ -103,7 +103,7 @@ impl Reply {
                     let behind = &self.buffer[token.len()..];
                     let Some(line) = behind.iter().take(END_MAX).position(|byte| *byte == b'\n') else {
                         return match behind.len() > END_MAX {
-                            true => Err(Nonsense("an answer has no end")),
+                            true => Err(ProtocolError("an answer has no end")),
                             false => Ok(None),
                         };
                     };
@@ -142,7 +142,7 @@ fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
 }
 
 /// ` STATUS LENGTH`.
-fn end_of(line: &[u8]) -> Result<(u32, usize), Nonsense> {
+fn end_of(line: &[u8]) -> Result<(u32, usize), ProtocolError> {
     let text = std::str::from_utf8(line).ok();
     let numbers = text.and_then(|text| {
         let (status, length) = text.trim_start().split_once(' ')?;
@@ -150,7 +150,7 @@ fn end_of(line: &[u8]) -> Result<(u32, usize), Nonsense> {
     });
     numbers
         .filter(|(_, length)| *length <= COMPLAINTS_MAX)
-        .ok_or(Nonsense("an answer ends in a wrong way"))
+        .ok_or(ProtocolError("an answer ends in a wrong way"))
 }
 
 /// What a file is.
@@ -212,7 +212,7 @@ pub(super) struct Listing {
 
 impl Listing {
     /// Takes what came, and gives the files that are complete.
-    pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<Vec<Found>, Nonsense> {
+    pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<Vec<Found>, ProtocolError> {
         self.buffer.extend_from_slice(bytes);
         let mut found = Vec::new();
         while let Some(length) = entry_length(&self.buffer) {
@@ -220,16 +220,16 @@ impl Listing {
             found.push(entry_of(&entry)?);
         }
         if self.buffer.len() > ENTRY_MAX {
-            return Err(Nonsense("a file has a path that is too long"));
+            return Err(ProtocolError("a file has a path that is too long"));
         }
         Ok(found)
     }
 
     /// Checks that nothing is left of a file when all has come.
-    pub(super) fn finish(&self) -> Result<(), Nonsense> {
+    pub(super) fn finish(&self) -> Result<(), ProtocolError> {
         match self.buffer.is_empty() {
             true => Ok(()),
-            false => Err(Nonsense("the description of a file ends early")),
+            false => Err(ProtocolError("the description of a file ends early")),
         }
     }
 }
@@ -239,8 +239,8 @@ fn entry_length(bytes: &[u8]) -> Option<usize> {
     ends.map(|(at, _)| at + 1).nth(FIELDS - 1)
 }
 
-fn entry_of(bytes: &[u8]) -> Result<Found, Nonsense> {
-    let wrong = Nonsense("the description of a file is wrong");
+fn entry_of(bytes: &[u8]) -> Result<Found, ProtocolError> {
+    let wrong = ProtocolError("the description of a file is wrong");
     let fields: Vec<&[u8]> = bytes.split(|byte| *byte == 0).collect();
     let text = |at: usize| std::str::from_utf8(fields[at]).map_err(|_| wrong);
     let number = |at: usize| text(at)?.parse::<u64>().map_err(|_| wrong);
@@ -327,7 +327,7 @@ fn decoded(text: &str) -> String {
 }
 
 /// What `scan` says: the devices, and what the tools complained about.
-pub(super) fn devices(text: &[u8]) -> Result<(Vec<Device>, Option<String>), Nonsense> {
+pub(super) fn devices(text: &[u8]) -> Result<(Vec<Device>, Option<String>), ProtocolError> {
     let text = String::from_utf8_lossy(text);
     let (mut devices, mut complaint) = (Vec::new(), None);
     let mut device = Device::default();
@@ -363,7 +363,7 @@ pub(super) fn devices(text: &[u8]) -> Result<(Vec<Device>, Option<String>), Nons
             _ => {}
         }
         if devices.len() > DEVICES_MAX {
-            return Err(Nonsense("there are too many devices"));
+            return Err(ProtocolError("there are too many devices"));
         }
     }
     Ok((devices, complaint))
@@ -376,7 +376,7 @@ mod tests {
     use super::*;
 
     /// All pieces of an answer that comes in pieces of so many bytes.
-    fn read(bytes: &[u8], at_once: usize) -> Result<(Vec<u8>, Option<End>), Nonsense> {
+    fn read(bytes: &[u8], at_once: usize) -> Result<(Vec<u8>, Option<End>), ProtocolError> {
         let mut reply = Reply::new(String::from("0123456789abcdef"));
         let (mut body, mut end) = (Vec::new(), None);
         for piece in bytes.chunks(at_once) {

@@ -14,7 +14,7 @@ use tresor_storage::index::{Answer, ChunkIndex, IndexError, IndexSession};
 use tresor_vocabulary::failure::Kind;
 
 use super::orders::Access;
-use crate::apart::lines;
+use crate::detached::lines;
 
 /// How long a client waits for an answer at most, and how long the answer holds.
 const ANSWER_MAX: Duration = Duration::from_secs(20);

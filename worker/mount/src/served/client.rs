@@ -11,7 +11,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use super::Served;
 use super::asking::{Question, Said};
 use super::orders::{Answer, Orders};
-use crate::apart::{Apart, lines};
+use crate::detached::{Apart, lines};
 use crate::processes::{Word, is_dead};
 
 /// A process that serves a point. It does not end when this is dropped.

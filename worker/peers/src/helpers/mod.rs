@@ -9,13 +9,13 @@
 //!
 //! Read `desk` (who may work here), `service`, `helper`, then `wire`.
 
-mod desk;
 mod helper;
 mod limited;
+mod permits;
 mod service;
 mod wire;
 
-pub use desk::Desk;
 pub use helper::{Ask, RemoteHelper};
 pub(crate) use limited::keep_for_next;
+pub use permits::Desk;
 pub(crate) use service::RangeService;

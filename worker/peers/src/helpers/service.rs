@@ -16,8 +16,8 @@ use tresor_storage::index::IndexSession;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::ids::WorkerId;
 
-use super::desk::Seat;
 use super::limited;
+use super::permits::Seat;
 use super::wire::{self, LEAVES};
 use crate::backup::{self, BackupDisk, Changes, RangeEngine, RangeMade, RangeRequest, Shares, Steering};
 use crate::limits::paced_source;

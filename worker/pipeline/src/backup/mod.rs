@@ -16,11 +16,11 @@
 //! small files with a point. `level` chooses how hard to compress.
 
 pub mod attachments;
+mod cached_fingerprint;
 mod damage;
 mod deferred;
 mod flight;
 mod frames;
-mod glance;
 mod helpers;
 mod level;
 mod line;
@@ -29,8 +29,8 @@ mod pipeline;
 mod plan;
 mod ranges;
 mod read;
-mod reask;
 mod refill;
+mod revalidate;
 mod segment;
 mod step;
 mod undeclared;

@@ -19,7 +19,7 @@ use super::line::{Line, writer_of};
 use super::plan::usable_changes;
 use super::ranges::Ranges;
 use super::read::Lane;
-use super::reask::{self, NewDisk, Reask};
+use super::revalidate::{self, NewDisk, Reask};
 use super::{BackupDisk, BackupOutcome, BackupRequest, Engine, Steering, attachments, undeclared, unfinished};
 use crate::control::stores::put_manifest;
 use crate::control::{Commit, ControlError, OpenSession, Session};
@@ -222,7 +222,7 @@ impl Moves<'_> {
                 compression_level: self.compression_level,
                 moved,
             };
-            counts.bytes_stored += reask::run(&with, self.disks).await?.bytes;
+            counts.bytes_stored += revalidate::run(&with, self.disks).await?.bytes;
         }
         Ok(())
     }

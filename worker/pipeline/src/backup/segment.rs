@@ -18,8 +18,8 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::rule::{Rule, holds};
 
+use super::cached_fingerprint;
 use super::damage::KnownDamage;
-use super::glance;
 use super::plan::Todo;
 use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
@@ -197,7 +197,9 @@ impl DiskContext {
         let length = u64::from(self.grains(segment)) * u64::from(GRAIN);
         let read = move |at, buffer: &mut [u8]| source.read_cached(segment * SEGMENT + at, buffer);
         let _comparing = self.progress.time(Stage::Cut);
-        let now = self.cores.run(move || glance::print(&prints, length, &reads, read));
+        let now = self
+            .cores
+            .run(move || cached_fingerprint::print(&prints, length, &reads, read));
         (now.await? == before).then_some(child)
     }
 

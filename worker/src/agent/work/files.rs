@@ -14,7 +14,7 @@ use tresor_vocabulary::ids::PointId;
 use super::Done;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
-use crate::agent::port::apart::FilesWork;
+use crate::agent::port::detached::FilesWork;
 use crate::agent::port::{Coordinator, LeaseId, Outcome};
 use crate::agent::progress::Stage;
 use crate::control::manifests::read_logged;

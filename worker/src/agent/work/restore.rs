@@ -22,7 +22,7 @@ use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::Stage;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
-use crate::live::anew::Anew;
+use crate::live::define::Anew;
 use crate::live::{LiveConfig, LiveError, saved};
 use crate::restore::{
     self, DisksRequest, Existing, Placed, RestoreOutcome, Target, choose_disks, make_folder, merge_gap, place_disks,

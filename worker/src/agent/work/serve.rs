@@ -15,7 +15,7 @@ use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::join::IDENTITY;
 use crate::agent::port::LeaseVault;
-use crate::agent::port::apart::{PointRead, ServeWork};
+use crate::agent::port::detached::{PointRead, ServeWork};
 use crate::agent::progress::{Stage, StopCause};
 use crate::agent::vaults::JobVault;
 use crate::control::manifests::read_logged;

@@ -1,4 +1,4 @@
-//! Starts a machine at once, for a lease. Its disks stand on a recovery point that a process serves, and the lease ends when they need that no more: [`crate::live::now`].
+//! Starts a machine at once, for a lease. Its disks stand on a recovery point that a process serves, and the lease ends when they need that no more: [`crate::live::instant_restore`].
 //!
 //! Where a host has no libvirt, a person starts QEMU with these disks, and with a QMP socket beside them.
 
@@ -18,17 +18,17 @@ use super::serve::PointServer;
 use super::{Done, place_of};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
-use crate::agent::port::apart::PointRead;
+use crate::agent::port::detached::PointRead;
 use crate::agent::port::machine::MachineTarget;
 use crate::agent::port::{Outcome, RestoreWork};
 use crate::agent::progress::StopCause;
 use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
-use crate::live::anew::{self, Anew};
 use crate::live::bare::Bare;
+use crate::live::define::{self, Anew};
 use crate::live::hypervisor::Hypervisor;
+use crate::live::instant_restore::{self, Moving, NOTES, Step};
 use crate::live::losses;
-use crate::live::now::{self, Moving, NOTES, Step};
 use crate::live::{LiveConfig, LiveError, MachineConfig};
 use crate::processes::{Process, Word};
 use crate::restore::{Existing, Placed, choose_disks, lacking, place_disks};
@@ -94,7 +94,7 @@ impl<'a> Start<'a> {
         if work.overwrite || work.in_place {
             return Err(wrong("gets new disks, and replaces none"));
         }
-        let socket = now::place(&folder, format, work.point)?;
+        let socket = instant_restore::place(&folder, format, work.point)?;
         let config = job.machines.clone().filter(|config| config.hypervisor.is_some());
         Ok(Self {
             job,
@@ -194,7 +194,7 @@ impl<'a> Start<'a> {
         let planning = Moving::plan(&notes, self.hypervisor(), named, &placed, &self.socket);
         let moving = self.job.unless_stopped(planning).await?;
         if let (Some(config), false) = (&self.libvirt, moving.is_prepared()) {
-            let looks = anew::look(config, &reader, &point, self.target, false);
+            let looks = define::look(config, &reader, &point, self.target, false);
             self.job.unless_stopped(looks).await?;
         }
         // All of the disks will come here, and not only what the guest writes.
@@ -235,7 +235,7 @@ impl<'a> Start<'a> {
     async fn until_complete(&self, moving: &mut Moving, warnings: &mut Vec<String>) -> Result<(), JobError> {
         let processes = &self.job.processes;
         self.job.stop.set_needed(moving.is_prepared());
-        anew::make_folder(&self.folder).map_err(LiveError::from)?;
+        define::make_folder(&self.folder).map_err(LiveError::from)?;
         let need = format!(
             "machine {} with its disks in {}",
             self.target.name,

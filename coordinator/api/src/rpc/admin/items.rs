@@ -13,16 +13,16 @@ use crate::lead::presence::Presence;
 use crate::lead::rules::machines_of_files;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, kind_before};
+use crate::rpc::host_probe::DISKS_PATIENCE;
 use crate::rpc::kinds::Kind;
-use crate::rpc::looks::DISKS_PATIENCE;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::command::Command;
 use crate::state::rows::Worker;
 use crate::state::{State, Subject};
+use crate::view::compliance::{Board, ItemState};
 use crate::view::error::{found, shown};
 use crate::view::machine::machine_at;
-use crate::view::standing::{Board, ItemState};
 use crate::view::status::has_labels;
 use crate::view::{convert, fields, resolve};
 

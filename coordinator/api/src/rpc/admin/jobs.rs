@@ -8,7 +8,7 @@ use super::items::vault_for;
 use super::machines::Asked;
 use super::points::point_named;
 use super::search::TEXT_MAX;
-use crate::lead::apart::who_ends;
+use crate::lead::detached::who_ends;
 use crate::lead::presence::Presence;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};

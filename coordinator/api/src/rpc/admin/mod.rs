@@ -4,10 +4,10 @@
 //! message. It finds out what the names mean, in a state that is as new as the request. Then it proposes one command under the caller's
 //! key, and answers from the state. If a change is sent again, it happens only once, and the answer is that of the first one.
 
-mod apart;
 mod audit;
 mod backup;
 mod channels;
+mod detached;
 pub mod items;
 mod job_log;
 mod jobs;
@@ -21,11 +21,11 @@ mod points;
 mod policies;
 mod removals;
 mod search;
+mod sign_ins;
 mod stores;
 mod sweeps;
 mod tokens;
 mod vaults;
-mod visits;
 mod watch;
 
 #[cfg(test)]

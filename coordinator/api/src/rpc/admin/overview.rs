@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tresor_proto::v1;
 use tresor_vocabulary::zone;
 
-use super::apart;
+use super::detached;
 use crate::node::clock::DIFFERENCE_MS;
 use crate::rpc::context::Services;
 use crate::rpc::refused::Answer;
@@ -34,7 +34,7 @@ impl Services {
                 now_ms,
                 coordinators: &services.coordinators(state, &standing),
             };
-            let file_workers = apart::fit(state, &presence, &able, now_ms).map(|(_, row)| row.name.clone());
+            let file_workers = detached::fit(state, &presence, &able, now_ms).map(|(_, row)| row.name.clone());
             v1::StatusReport {
                 file_workers: file_workers.collect(),
                 ..census.report(seen, message.brief)

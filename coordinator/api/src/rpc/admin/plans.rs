@@ -9,7 +9,7 @@ use super::jobs::{restore_target, vault_of_point};
 use super::points::point_named;
 use crate::rpc::agent::lease;
 use crate::rpc::context::Services;
-use crate::rpc::looks::PLAN_PATIENCE;
+use crate::rpc::host_probe::PLAN_PATIENCE;
 use crate::rpc::refused::{Answer, Refused};
 use crate::view::error::{found, shown};
 use crate::view::{convert, resolve};

@@ -7,8 +7,8 @@ use super::overview::RECENT_MS;
 use crate::rpc::context::Services;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
+use crate::view::compliance::{Board, ItemState};
 use crate::view::machine::machine_at;
-use crate::view::standing::{Board, ItemState};
 use crate::view::status::{Order, Search, Wanted};
 use crate::view::{convert, resolve};
 

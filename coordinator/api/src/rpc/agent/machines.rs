@@ -9,8 +9,8 @@ use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, own_attempt, words};
-use crate::lead::moments::{Group, MEET_MS, Next, Reached};
-use crate::lead::sightings::{Doing, Seen};
+use crate::lead::group_barrier::{Group, MEET_MS, Next, Reached};
+use crate::lead::inventory::{Doing, Seen};
 use crate::node::NodeError;
 use crate::state::command::Work;
 

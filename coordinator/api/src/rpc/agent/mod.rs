@@ -16,9 +16,9 @@
 //! - `regrant`: an owner of slots lost what it had of them;
 //! - `words`: from messages to commands.
 
-mod apart;
 mod conditions;
 mod contents;
+mod detached;
 pub mod lease;
 mod machines;
 mod regrant;
@@ -45,7 +45,7 @@ use zeroize::Zeroizing;
 use super::context::{Pieces, Services, opened};
 use super::forward::CertificateEnd;
 use super::refused::{Answer, denied, fenced};
-use crate::lead::skills::Skills;
+use crate::lead::capabilities::Skills;
 use crate::security::ClusterKey;
 use crate::state::State;
 use crate::state::entry::Actor;

@@ -10,9 +10,9 @@ use super::contents::{Pieces, point_message};
 use super::{AgentService, own_attempt, words};
 use crate::node::NodeError;
 use crate::state::State;
+use crate::state::backlog::Owed;
 use crate::state::command::{Command, Copied, PackName, PackRun, PartPut, Placed, StoreSpec};
 use crate::state::entry::Actor;
-use crate::state::owed::Owed;
 use crate::state::stores::{Standing, Store, Stores};
 
 /// Rows of one answer: it ends after the row that reaches this size. The longest row has some 2 MB.

@@ -28,7 +28,7 @@ use crate::view::catalogue::decode;
 
 mod damage;
 mod dates;
-mod looks;
+mod host_probe;
 mod machines;
 mod stores;
 mod sweeps;

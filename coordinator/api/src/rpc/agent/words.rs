@@ -11,10 +11,10 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
 
 use super::super::refused::{Answer, Refused};
 use super::stores;
+use crate::lead::capabilities::Skills;
+use crate::lead::capacity::Room;
 use crate::lead::presence::{JobProgress, SaidLease};
-use crate::lead::rooms::Room;
 use crate::lead::shares::{Given, Said, WHOLE};
-use crate::lead::skills::Skills;
 use crate::lead::unfinished::{DISKS_MAX, UnfinishedDisk};
 use crate::state::State;
 use crate::state::command::{

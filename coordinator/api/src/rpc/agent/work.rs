@@ -6,14 +6,14 @@ use tokio::time::Instant;
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{Epoch, JobId, VaultId, WorkerId};
 
-use super::super::looks::Can;
+use super::super::host_probe::Can;
 use super::super::refused::{Answer, Refused};
 use super::super::tickets;
-use super::{AgentService, apart, denied, fenced, lease, words};
+use super::{AgentService, denied, detached, fenced, lease, words};
+use crate::lead::capabilities::Skills;
 use crate::lead::placement;
 use crate::lead::presence::SaidLease;
 use crate::lead::relays;
-use crate::lead::skills::Skills;
 use crate::node::NodeError;
 use crate::state::command::{Command, Work};
 use crate::state::entry::Actor;
@@ -358,10 +358,10 @@ impl AgentService {
             presence.unfinished.note(state, worker, disks, &jobs);
             let answer = presence.beat(state, worker, life, &said, now);
             let shares = presence.share(state, worker, life, &words::shares(state, &request.shares), now);
-            let over = apart::over(state, &request.apart);
+            let over = detached::over(state, &request.apart);
             // ◆ Also of jobs that have ended: a person may have given one up without its worker, and its machine still runs.
             let without_job = [over.0.as_slice(), &over.1].concat();
-            presence.note_read(worker, apart::points_of(&request.apart, &without_job));
+            presence.note_read(worker, detached::points_of(&request.apart, &without_job));
             (answer, shares, drained, convert::coordinators(state), over)
         });
         let claim_checks = self.services.handle.read(|state| match request.checks_claims {

@@ -17,7 +17,7 @@ use crate::lead::plans::Plans;
 use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::JobState;
-use crate::view::standing::{Board, ItemState, count};
+use crate::view::compliance::{Board, ItemState, count};
 use crate::view::{convert, verdict};
 
 /// Items that one step looks at.

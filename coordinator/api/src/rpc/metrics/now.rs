@@ -456,7 +456,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::lead::rooms::Room;
+    use crate::lead::capacity::Room;
     use crate::node::handle::MemberStanding;
     use crate::state::command::{Command, JobSpec, Outcome, Struck, SweepPart, SweepSpec, Swept, Work};
     use crate::testing::{Acts as _, MAIN, Story};

@@ -4,8 +4,8 @@ use tresor_vocabulary::ids::VaultId;
 
 use super::page::{Page, float, seconds};
 use crate::state::State;
+use crate::state::backlog::Behind;
 use crate::state::entry::Time;
-use crate::state::owed::Behind;
 use crate::state::stores::FIRST_STORE;
 use crate::view::stores::state_text;
 

@@ -4,9 +4,9 @@ use tresor_vocabulary::ids::{JobId, PointId};
 
 use super::super::report;
 use super::*;
+use crate::lead::capabilities::Skills;
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
-use crate::lead::skills::Skills;
 use crate::state::UNDO_MS;
 use crate::state::command::{Command, JobSpec, ListSaid, Outcome, Struck, SweepPart, SweepSpec, Swept, Work};
 use crate::testing::{Acts, LIFE, MAIN, Story};

@@ -3,9 +3,9 @@ use tresor_vocabulary::ids::JobId;
 
 use super::super::report;
 use super::*;
+use crate::lead::capabilities::Skills;
 use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
-use crate::lead::skills::Skills;
 use crate::state::command::{
     Command, CommittedPoint, Copied, FIRST_STORE, Failure, JobSpec, Outcome, Placed, StoreChange, StoreSpec, StoreTask,
     Work,

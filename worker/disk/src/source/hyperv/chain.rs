@@ -8,10 +8,10 @@ use super::parent::Parent;
 use super::span::{Mixed, Place, Span};
 use super::{Image, WINDOW, parse};
 use crate::extent::{self, Extent};
+use crate::source::change_check::{Watched, all_steady};
 use crate::source::header::{HeaderError, check_reach, read_up_to};
 use crate::source::image::{CHAIN_MAX, Rules, named_error};
 use crate::source::raw::{RawFile, check_size};
-use crate::source::steady::{Watched, all_steady};
 use crate::source::{Direct, DiskFormat, SourceError, SourceSpec, Steadiness};
 
 /// Images that stand on one another, the newest first.

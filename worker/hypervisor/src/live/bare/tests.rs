@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use tresor_testkit::wait::limit;
 
 use super::*;
-use crate::live::orders;
+use crate::live::libvirt_xml;
 use crate::live::plan::{DiskPlan, Plan, Reading, Why};
 use crate::live::source::LiveSource;
 use crate::nbd::{NbdClient, NbdOptions};
@@ -182,7 +182,7 @@ async fn a_backup_shows_its_moment_and_leaves_nothing_behind() {
     for (number, can_begin) in (1..).zip([true, true, false]) {
         let (plan, draw, mark) = (plan(), [number; 8], format!("backup {number}"));
         let socket = name::socket_path(folder, draw).unwrap();
-        let backup = orders::backup(&plan, MachineId([1; 16]), &socket, folder, draw);
+        let backup = libvirt_xml::backup(&plan, MachineId([1; 16]), &socket, folder, draw);
         let disks = look(&mut qmp).await.disks();
         assert_eq!((disks[0].root.as_str(), disks[0].node.as_str()), ("disk", "disk"));
         let [first, mut then, exports] = beginning(&disks, &backup).unwrap();
@@ -246,7 +246,7 @@ async fn a_full_scratch_file_ends_the_backup_and_fails_no_write_of_the_guest() {
 
     let (plan, draw) = (plan(), [1; 8]);
     let socket = name::socket_path(folder, draw).unwrap();
-    let backup = orders::backup(&plan, MachineId([1; 16]), &socket, folder, draw);
+    let backup = libvirt_xml::backup(&plan, MachineId([1; 16]), &socket, folder, draw);
     let disks = look(&mut qmp).await.disks();
     let [first, then, exports] = beginning(&disks, &backup).unwrap();
     for orders in [cramped(first), then, exports] {

@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use super::rescue::Rescue;
 use super::steps::Told;
 use super::wire::{self, Ask, Orders};
-use crate::apart::Apart;
+use crate::detached::Apart;
 use crate::live::MachineConfig;
-use crate::live::claim::{Held, How};
+use crate::live::consistency::{Held, How};
 
 /// How long a guard may take to answer its orders.
 const BEGIN_MAX: Duration = Duration::from_secs(20);

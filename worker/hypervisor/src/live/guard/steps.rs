@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::live::claim::{Held, How};
+use crate::live::consistency::{Held, How};
 use crate::live::hypervisor::State;
 use crate::live::room::{self, Bounds, End};
 pub use crate::port::guest::Hold;

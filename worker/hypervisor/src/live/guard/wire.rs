@@ -10,7 +10,7 @@ use tresor_vocabulary::ids::MachineId;
 
 use super::lock::Place;
 use super::steps::{Event, Order};
-pub use crate::apart::lines::{read, write};
+pub use crate::detached::lines::{read, write};
 
 /// A hook of the item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +75,7 @@ impl From<Ask> for Event {
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
     use super::*;
-    use crate::live::claim::{Held, How};
+    use crate::live::consistency::{Held, How};
     use crate::live::guard::steps::{Hold, Told};
     use crate::live::hypervisor::{Pause, State};
     use crate::live::room::{Bounds, End};

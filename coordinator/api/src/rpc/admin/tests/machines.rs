@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::lead::sightings::{Doing, SETTLED_MS, Seen};
+use crate::lead::inventory::{Doing, SETTLED_MS, Seen};
 use crate::state::command::{Command, PolicySpec, Work};
 use crate::state::entry::ENTRY_FORM;
 use crate::view::policy::built_in;

@@ -26,8 +26,8 @@ use tresor_vocabulary::ids::{MemberId, WorkerId};
 
 use super::AdminService;
 use crate::clocks::Clock;
+use crate::lead::capabilities::Skills;
 use crate::lead::presence::Presence;
-use crate::lead::skills::Skills;
 use crate::node::testing::TestNode;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;

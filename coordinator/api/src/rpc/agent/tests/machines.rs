@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::lead::moments::Moments;
+use crate::lead::group_barrier::Moments;
 use crate::state::command::{MachineAt, MachineSpec, MachineTarget};
 use crate::testing::{START, item_id, item_spec};
 use tresor_vocabulary::ids::MachineId;

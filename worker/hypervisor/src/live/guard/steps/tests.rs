@@ -1,7 +1,7 @@
 //! A guard in worlds where everything may fail, and everybody may die.
 
 use super::*;
-use crate::live::claim::claim;
+use crate::live::consistency::claim;
 use crate::live::hypervisor::Pause;
 use proptest::prelude::*;
 use tresor_vocabulary::consistency::Consistency;

@@ -2,7 +2,7 @@
 
 use tresor_vocabulary::ids::TokenId;
 
-use super::super::visits::{VISIT, signs_in};
+use super::super::sign_ins::{VISIT, signs_in};
 use super::*;
 
 pub(in super::super) fn visits() -> (Vec<Entry>, Bench) {

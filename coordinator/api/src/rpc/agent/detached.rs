@@ -7,7 +7,7 @@ use tresor_vocabulary::ids::{JobId, PointId, WorkerId};
 
 use super::super::refused::{Answer, Refused};
 use super::{AgentService, own_attempt, words};
-use crate::lead::apart::{Standing, standing};
+use crate::lead::detached::{Standing, standing};
 use crate::state::State;
 use crate::state::command::{Command, Work};
 use crate::state::entry::Actor;

@@ -1,7 +1,7 @@
 //! Browsers that are signed in.
 
 use super::*;
-use crate::visits::Visit;
+use crate::sign_ins::Visit;
 use tresor_vocabulary::ids::TokenId;
 
 pub(super) const VISIT: TokenId = TokenId([0x91; 16]);

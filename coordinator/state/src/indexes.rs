@@ -5,10 +5,10 @@ use std::ops::Bound;
 
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PointId, PolicyId, VaultId, WorkerId};
 
+use super::backlog::Owed;
 use super::command::Work;
 use super::entry::{IdempotencyKey, Time};
 use super::machines::Machine;
-use super::owed::Owed;
 use super::queue::{Needs, Queue, needs};
 use super::rows::{Answered, Item, Job, JobState, Point};
 use super::stores::StoreTask;

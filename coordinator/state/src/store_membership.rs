@@ -8,8 +8,8 @@ use tresor_vocabulary::ids::{JobId, PointId, VaultId};
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::State;
+use super::backlog::{Owed, lacks};
 use super::command::{Failure, Work};
-use super::owed::{Owed, lacks};
 use super::reply::{Refusal, Reply};
 use super::rows::FailedAt;
 use super::stores::{FIRST_STORE, Failing, Standing, Store, StoreChange, StoreSpec, StoreTask, Stores};

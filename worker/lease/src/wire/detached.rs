@@ -5,7 +5,7 @@ use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId};
 
 use super::array;
-use crate::port::apart::{FilesWork, PointRead, ServeWork, TicketSecret};
+use crate::port::detached::{FilesWork, PointRead, ServeWork, TicketSecret};
 
 fn point_read(point: &Bytes, item: &Bytes, manifest: &Bytes) -> Result<PointRead, String> {
     Ok(PointRead {

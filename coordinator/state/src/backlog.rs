@@ -20,11 +20,11 @@ use tresor_vocabulary::rule::{Rule, holds};
 use super::State;
 use super::command::Work;
 use super::entry::{Actor, Time};
+use super::indexes::Change::{Comes, Goes};
 use super::left_out::no_copy;
 use super::reply::{Refusal, Reply};
 use super::stores::{PackName, Standing, Store};
 use super::texts::check_batch;
-use super::views::Change::{Comes, Goes};
 
 /// Rows of a vault. If a store is further behind, it is compared instead.
 pub(super) const OWED_MAX: u64 = 1_000_000;

@@ -17,7 +17,7 @@ use tresor_vocabulary::ids::{JobId, PointId};
 
 use super::{FilesError, Image, OpenPoint, Passphrases};
 use crate::blocking::lock;
-use crate::port::apart::TicketSecret;
+use crate::port::detached::TicketSecret;
 
 /// Images that run on this host at once. Each takes half a gigabyte of memory, or two, which a host of machines may not have to spare.
 const IMAGES_MAX: usize = 4;

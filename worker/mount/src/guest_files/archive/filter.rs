@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::{self, StreamExt as _};
 use tresor_vocabulary::escaped::escaped;
 
-use super::super::wire::{Nonsense, is_for_windows};
+use super::super::wire::{ProtocolError, is_for_windows};
 use super::super::{Archived, FilesError};
 use super::{Archive, BLOCK, Kind, MORE_MAX, Piece, State};
 
@@ -80,7 +80,7 @@ impl Sieve {
     }
 
     /// Takes what came, and gives what goes on.
-    pub(in super::super) fn feed(&mut self, mut bytes: &[u8]) -> Result<Bytes, Nonsense> {
+    pub(in super::super) fn feed(&mut self, mut bytes: &[u8]) -> Result<Bytes, ProtocolError> {
         let mut passed = BytesMut::with_capacity(self.held.len() + bytes.len());
         // What fills the archive up behind its end is of no use.
         while !bytes.is_empty() && !self.is_complete {
@@ -106,7 +106,9 @@ impl Sieve {
                     }
                 }
                 Some(Piece::End) => self.is_complete = true,
-                _ if self.held.len() > HELD_MAX => return Err(Nonsense("a file of the archive has too many headers")),
+                _ if self.held.len() > HELD_MAX => {
+                    return Err(ProtocolError("a file of the archive has too many headers"));
+                }
                 _ => {}
             }
         }

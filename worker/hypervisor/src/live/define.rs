@@ -17,7 +17,7 @@ use super::attached::{DEFINITION, FIRMWARE, RUNNING, TPM_FILE, TPMS, VARIABLES};
 use super::definition::{Wishes, as_it_ran, renew};
 use super::domain::{Domain, DomainError};
 use super::hypervisor::{Hypervisor, HypervisorError, State};
-use super::now::Moving;
+use super::instant_restore::Moving;
 use super::xml::Element;
 use super::{LiveError, MachineConfig};
 use crate::backup::attachments;
