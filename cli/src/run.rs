@@ -5,6 +5,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory as _, FromArgMatches as _};
 use serde::Serialize;
 use tracing::{Instrument as _, Span};
@@ -149,6 +150,10 @@ fn refuse(error: &clap::Error) -> ExitCode {
     if asked {
         return ExitCode::SUCCESS;
     }
+    let hint = equivalent(error);
+    if let Some(hint) = hint {
+        Screen::new(false, false).say(&format!("hint: {hint}"));
+    }
     if std::env::args_os().any(|arg| arg == "--json") {
         let text = error.to_string();
         let message = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
@@ -156,13 +161,32 @@ fn refuse(error: &clap::Error) -> ExitCode {
         let parts = ErrorParts {
             kind: Failure::Usage.word(),
             message,
-            hint: Some("tresor --help"),
+            hint: hint.or(Some("tresor --help")),
             exit_code,
         };
         let screen = Screen::new(true, true);
         let _ = screen.print(&screen.answer(&ErrorShown { error: parts }, String::new));
     }
     ExitCode::from(Failure::Usage.code().number())
+}
+
+/// Tresor's equivalent, if the unknown command is one of other backup tools.
+fn equivalent(error: &clap::Error) -> Option<&'static str> {
+    let ContextValue::String(typed) = error.get(ContextKind::InvalidSubcommand)? else {
+        return None;
+    };
+    Some(match typed.as_str() {
+        "gc" => "`tresor vault sweep VAULT` runs garbage collection",
+        "prune" => {
+            "policies prune by their retention (`tresor policy list`), and `tresor point remove POINT` removes one point; `tresor vault sweep VAULT` then runs garbage collection"
+        }
+        "snapshots" => "`tresor point list` lists the recovery points",
+        "check" => "`tresor vault verify VAULT` checks a vault",
+        "mount" => {
+            "`tresor files ls POINT` lists the files of a point, and `tresor serve POINT` exports its disks over NBD"
+        }
+        _ => return None,
+    })
 }
 
 /// Cuts words that no real name or path is as long as. An error repeats what somebody typed, however long that was.

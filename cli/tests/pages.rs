@@ -37,6 +37,24 @@ fn the_help_of_every_command() {
 }
 
 #[test]
+fn commands_of_other_backup_tools_point_to_ours() {
+    let site = Site::new();
+    for (typed, ours) in [
+        ("gc", "tresor vault sweep"),
+        ("prune", "tresor point remove"),
+        ("snapshots", "tresor point list"),
+        ("check", "tresor vault verify"),
+        ("mount", "tresor files ls"),
+    ] {
+        let refused = site.run(&[typed, "main"]);
+        assert!(refused.code == 2 && refused.stderr.contains(ours), "{refused}");
+        let refused = site.run(&["--json", typed]);
+        assert!(refused.code == 2 && refused.stdout.contains(ours), "{refused}");
+    }
+    assert!(!site.run(&["nonsense"]).stderr.contains("hint:"));
+}
+
+#[test]
 fn the_reference_is_the_one_in_the_documentation() {
     let site = Site::new();
     let page = site.run(&["reference"]).stdout;
