@@ -173,11 +173,15 @@ impl Story {
 
     /// Cancels a job whose attempt has failed, because its next one would come only after half a minute.
     async fn cancel(&self, id: u64) {
+        self.try_cancel(id).await.unwrap();
+    }
+
+    async fn try_cancel(&self, id: u64) -> Result<(), tonic::Status> {
         let request = self.cluster.ask(v1::CancelJobRequest {
             idempotency_key: key(),
             id,
         });
-        self.cluster.admin.clone().cancel_job(request).await.unwrap();
+        self.cluster.admin.clone().cancel_job(request).await.map(drop)
     }
 
     /// Restores all disks of the point of a job, and compares them.

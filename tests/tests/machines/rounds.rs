@@ -237,7 +237,12 @@ impl Rounds {
             wait.tick(format!("{now:?}")).await;
         }
         until_free(&self.story.host, WEB).await;
-        self.story.cancel(job.id).await;
+        // The attempt after a lost one begins at once, and may win the race with this call.
+        if let Err(refusal) = self.story.try_cancel(job.id).await {
+            let ended = self.story.job(job.id).await;
+            assert_eq!(ended.state, "done", "{refusal}: {ended:?}");
+            return ended;
+        }
         self.story.back_up(WEB).await
     }
 }
