@@ -6,7 +6,7 @@ use super::common::DetachArgs;
 use super::formats::FormatArgs;
 use super::limit::OwnLimitArgs;
 
-/// Backs up the disks of one machine as one recovery point
+/// Backs up the disks of one VM as one recovery point
 ///
 /// The first backup makes the vault "main" in this home, and an item if its name is new. Every point is complete, but a
 /// backup stores only data that the vault does not have yet.
@@ -21,13 +21,13 @@ pub(crate) struct BackupArgs {
     #[arg(value_hint = clap::ValueHint::FilePath)]
     pub(crate) disks: Vec<String>,
 
-    /// Back up this machine of libvirt, also while it runs: its name, HOST:NAME, or its UUID together with --item. The
-    /// item gets the machine's name
+    /// Back up this libvirt VM, even while it runs: its name, HOST:NAME, or its UUID together with --item. The item
+    /// gets the VM's name
     #[arg(long, value_name = "MACHINE", conflicts_with = "disks")]
     pub(crate) machine: Option<String>,
 
-    /// The item that the disks belong to [default: the name of the first disk; on one machine, the command then refuses
-    /// another file of that name]
+    /// The item that the disks belong to [default: the name of the first disk; in standalone mode, the command then
+    /// refuses another file of that name]
     #[arg(long, value_name = "NAME")]
     pub(crate) item: Option<String>,
 
@@ -43,7 +43,7 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     pub(crate) allow_live: bool,
 
-    /// Let images refer to files outside their folder. Use this only for images from a trusted source
+    /// Let images refer to files outside their directory. Use this only for images from a trusted source
     #[arg(long)]
     pub(crate) allow_backing: bool,
 

@@ -10,18 +10,19 @@ use super::common::word_of;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {
     Init(super::ClusterInitArgs),
-    /// Shows the cluster's coordinators and workers, which coordinator leads, and problems that need a person
+    /// Shows the cluster's coordinators and workers, the leader, and problems that need attention
     Status,
-    /// Join tokens: machines need one to join the cluster
+    /// Join tokens: hosts need one to join the cluster
     #[command(subcommand, arg_required_else_help = true)]
     JoinToken(JoinTokenVerb),
     /// API tokens: people and programs need one to use the cluster
     #[command(subcommand, arg_required_else_help = true)]
     ApiToken(ApiTokenVerb),
     ConfirmClock(YesArgs),
-    /// Confirms that the file cluster.key has a copy apart from the coordinators, which ends the warning about it
+    /// Confirms that you keep a copy of cluster.key outside the coordinators, which clears the warning about it
     ///
-    /// Each coordinator has the file in its folder. If all of them are lost, no vault and no backup of the cluster opens without it.
+    /// Each coordinator has the file in its directory. If every copy is lost, you cannot open the cluster's vaults or
+    /// the backups of its state.
     ConfirmKey,
     Backup(ClusterBackupArgs),
     Restore(ClusterRestoreArgs),
@@ -40,11 +41,11 @@ pub(crate) enum JoinTokenVerb {
 
 /// Makes a join token and prints it
 ///
-/// The command shows the token only once. Whoever has it can add a machine to the cluster, so protect it like a
+/// The command shows the token only once. Anyone who has it can add a host to the cluster, so protect it like a
 /// password.
 #[derive(Debug, Args)]
 pub(crate) struct JoinTokenCreateArgs {
-    /// What the machine will run
+    /// What the host will run
     #[arg(long, value_name = "ROLE", value_parser = ["coordinator", "worker"])]
     pub(crate) role: String,
 
@@ -52,7 +53,7 @@ pub(crate) struct JoinTokenCreateArgs {
     #[arg(long, value_name = "TIME", default_value = "5d")]
     pub(crate) valid: String,
 
-    /// How many machines may join with the token
+    /// How many hosts may join with the token
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) uses: u32,
 }
@@ -75,7 +76,7 @@ pub(crate) struct ApiTokenCreateArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) name: String,
 
-    /// What the token allows to do
+    /// The token's role (RBAC)
     #[arg(long, value_name = "ROLE", value_parser = word_of(ROLES))]
     pub(crate) role: String,
 
@@ -91,12 +92,12 @@ const ROLES: [(&str, &str); 5] = [
         "operator",
         "Daily work: items, policies, jobs, backups, restores and holds",
     ),
-    ("restorer", "Look and restore"),
-    ("auditor", "Look, also into the audit trail"),
+    ("restorer", "View and restore"),
+    ("auditor", "View, including the audit trail"),
     ("read-only", "Look"),
 ];
 
-/// Ends a token at once
+/// Revokes a token immediately
 #[derive(Debug, Args)]
 pub(crate) struct TokenRevokeArgs {
     /// The token's id, as `list` shows it
@@ -127,16 +128,16 @@ pub(crate) struct ClusterBackupArgs {
     pub(crate) file: PathBuf,
 }
 
-/// Recovers a lost cluster on this machine, from a backup of its state or from its vaults
+/// Disaster recovery: restores a lost cluster on this host, from a backup of its state or from its vaults
 ///
 /// Use this command if all coordinators are lost. It reads a file of `tresor cluster backup`. Without such a file,
 /// --from-store reads the catalogues that the cluster wrote into its vaults. Both ways need a copy of any coordinator's
 /// file cluster.key.
 ///
-/// Policies, items and points are as before. The recovered cluster has a new identity and a new authority, and no other
-/// machines. Workers have to join again. They claim every vault, so stores refuse machines of the lost cluster. They
-/// also find points that are newer than the backup. All tokens and jobs have ended, and nothing expires until `tresor
-/// cluster confirm-clock`.
+/// Policies, items and points are as before. The recovered cluster has a new identity, a new certificate authority (CA)
+/// and no other hosts. Workers have to join again. They claim every vault, so stores refuse hosts of the lost cluster.
+/// They also find points that are newer than the backup. All tokens and jobs have ended, and nothing expires until
+/// `tresor cluster confirm-clock`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("from").required(true).args(["file", "from_store"]))]
 pub(crate) struct ClusterRestoreArgs {
@@ -165,14 +166,14 @@ pub(crate) struct ClusterRestoreArgs {
     pub(crate) yes: bool,
 }
 
-/// Recovers a cluster from the folder of one coordinator, if most coordinators are lost
+/// Recovers a cluster from the directory of one coordinator, if most coordinators are lost
 ///
 /// If a majority of the coordinators can come back, wait for them, or replace the others one by one. This command loses
-/// changes that only the other coordinators had. It does not change the folder, and the new coordinator gets its own
-/// folder. Machines, tokens, jobs and vaults are as after `tresor cluster restore`.
+/// changes that only the other coordinators had. It does not change the directory, and the new coordinator gets its
+/// own. Hosts, tokens, jobs and vaults are as after `tresor cluster restore`.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterRecoverArgs {
-    /// The folder of a coordinator that does not run
+    /// The directory of a stopped coordinator
     #[arg(value_name = "FOLDER", value_hint = ValueHint::DirPath)]
     pub(crate) folder: PathBuf,
 
@@ -200,7 +201,7 @@ pub(crate) struct RefoundArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
 
-    /// The new coordinator's folder, which must not contain a coordinator yet [default: HOME/coordinator]
+    /// The new coordinator's directory, which must not contain a coordinator yet [default: HOME/coordinator]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(crate) data: Option<PathBuf>,
 }

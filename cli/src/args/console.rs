@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 
-/// Opens the web console: is everything safe, what needs you, restore
+/// Opens the web console: protection status, problems that need attention, and restores
 ///
 /// The command prints a link for your browser, and serves it until you interrupt it. Nobody else can use the link's key.
 /// The console works with this home, or with a cluster after `tresor login`.
@@ -12,7 +12,7 @@ use clap::{Args, ValueHint};
 /// With a certificate the console serves a team: everybody signs in with an API token of the cluster.
 #[derive(Debug, Args)]
 pub(crate) struct ConsoleArgs {
-    /// Listen at this address. Without a certificate only this machine's own addresses are allowed [default:
+    /// Listen at this address. Without a certificate only this host's own addresses are allowed [default:
     /// 127.0.0.1:7424]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub(crate) listen: Option<String>,
@@ -25,12 +25,12 @@ pub(crate) struct ConsoleArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "certificate")]
     pub(crate) key: Option<PathBuf>,
 
-    /// For a team: trust the cluster at --cluster HOST:PORT,… by this fingerprint of its authority. Then the console
-    /// needs no login
+    /// For a team: trust the cluster at --cluster HOST:PORT,… by this fingerprint of its certificate authority (CA).
+    /// Then the console needs no login
     #[arg(long, value_name = "SHA256")]
     pub(crate) ca_fingerprint: Option<String>,
 
-    /// For a team: a proxy in front of the console has the certificate
+    /// For a team: a reverse proxy in front of the console terminates TLS
     #[arg(long, conflicts_with = "certificate")]
     pub(crate) behind_proxy: bool,
 }

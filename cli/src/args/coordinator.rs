@@ -9,7 +9,7 @@ pub(crate) enum CoordinatorVerb {
     /// Lists the coordinators: which one leads, how up to date each is, and whether its clock is right
     List,
     Remove(CoordinatorNameArgs),
-    /// Lets another coordinator lead, so that you can stop this one
+    /// Transfers leadership to another coordinator, so that you can stop this one
     Transfer {
         /// The new leader [default: the most up-to-date coordinator]
         #[arg(long, value_name = "NAME")]
@@ -17,7 +17,7 @@ pub(crate) enum CoordinatorVerb {
     },
 }
 
-/// Removes a coordinator from the cluster for ever, and refuses its certificate
+/// Removes a coordinator from the cluster permanently, and refuses its certificate
 #[derive(Debug, Args)]
 pub(crate) struct CoordinatorNameArgs {
     /// The coordinator

@@ -12,9 +12,9 @@ pub(crate) enum FilesVerb {
     Get(FilesGetArgs),
     Tar(FilesTarArgs),
     Find(FilesFindArgs),
-    /// Shows the file systems of a recovery point, and where the machine mounts them
+    /// Shows the file systems of a recovery point, and where the VM mounts them
     Volumes {
-        /// The point: its id or the beginning of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
+        /// The point: its id or a prefix of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
         /// time
         #[arg(value_name = "POINT")]
         point: String,
@@ -27,11 +27,11 @@ pub(crate) enum FilesVerb {
 /// How a point is opened.
 #[derive(Debug, Args)]
 pub(crate) struct OpenFilesArgs {
-    /// Open encrypted disks of the machine with the passphrase in this file's first line; may be repeated
+    /// Open the VM's encrypted disks with the passphrase in this file's first line; may be repeated
     #[arg(long = "disk-passphrase-file", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) passphrase_files: Vec<PathBuf>,
 
-    /// In a cluster: the host whose worker reads the disks [default: the one with the least to do]
+    /// In a cluster: the host whose worker reads the disks [default: the least busy one]
     #[arg(long, value_name = "HOST")]
     pub(crate) worker: Option<String>,
 }
@@ -39,8 +39,8 @@ pub(crate) struct OpenFilesArgs {
 /// Where a path begins, and how its point is opened.
 #[derive(Debug, Args)]
 pub(crate) struct TreeArgs {
-    /// Begin PATH on this disk, with the number of a partition first if it has any; or on a volume, such as vg0/root
-    /// [default: as the machine mounts them]
+    /// Resolve PATH on this disk, with the partition number first if it has partitions; or on a volume, such as
+    /// vg0/root [default: as the VM mounts them]
     #[arg(long, value_name = "NAME")]
     pub(crate) disk: Option<String>,
 
@@ -48,15 +48,15 @@ pub(crate) struct TreeArgs {
     pub(crate) open: OpenFilesArgs,
 }
 
-/// Lists a folder of a recovery point, or shows one file
+/// Lists a directory of a recovery point, or shows one file
 #[derive(Debug, Args)]
 pub(crate) struct FilesLsArgs {
-    /// The point: its id or the beginning of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
+    /// The point: its id or a prefix of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
     /// time
     #[arg(value_name = "POINT")]
     pub(crate) point: String,
 
-    /// The path on the machine, such as /etc or C:/Users
+    /// The path in the VM, such as /etc or C:/Users
     #[arg(value_name = "PATH", default_value = "/")]
     pub(crate) path: OsString,
 
@@ -64,34 +64,34 @@ pub(crate) struct FilesLsArgs {
     pub(crate) tree: TreeArgs,
 }
 
-/// Restores a file or a folder of a recovery point
+/// Restores a file or a directory from a recovery point (file-level restore)
 ///
-/// Owners need root, and are left out without it. The same is true for devices, and for the right of a program to run as
-/// its owner, which also need --special.
+/// Only root can restore file ownership; for other users the command skips it. Device files and the setuid and setgid
+/// bits need both root and --special.
 #[derive(Debug, Args)]
 pub(crate) struct FilesGetArgs {
-    /// The point: its id or the beginning of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
+    /// The point: its id or a prefix of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
     /// time
     #[arg(value_name = "POINT")]
     pub(crate) point: String,
 
-    /// The path on the machine, such as /etc/fstab or C:/Users
+    /// The path in the VM, such as /etc/fstab or C:/Users
     #[arg(value_name = "PATH")]
     pub(crate) path: OsString,
 
-    /// The folder that gets the file
+    /// The target directory
     #[arg(long, value_name = "FOLDER", default_value = ".", value_hint = ValueHint::DirPath)]
     pub(crate) to: PathBuf,
 
-    /// Replace existing files, and add to existing folders
+    /// Replace existing files, and add to existing directories
     #[arg(long)]
     pub(crate) overwrite: bool,
 
-    /// Also make devices, and programs that run as their owner
+    /// Also restore device files, and the setuid and setgid bits
     #[arg(long)]
     pub(crate) special: bool,
 
-    /// Write nothing, but show how much the files need, and whether they are there already
+    /// Write nothing, but show how much space the files need, and whether they already exist
     #[arg(long)]
     pub(crate) dry_run: bool,
 
@@ -99,17 +99,17 @@ pub(crate) struct FilesGetArgs {
     pub(crate) tree: TreeArgs,
 }
 
-/// Writes a file or a folder of a recovery point to standard output, as a tar archive
+/// Writes a file or a directory of a recovery point to standard output, as a tar archive
 ///
-/// For instance onto another machine: tresor files tar web /srv | ssh web tar -x --xattrs --acls -C /
+/// For example, to restore onto another VM: tresor files tar web /srv | ssh web tar -x --xattrs --acls -C /
 #[derive(Debug, Args)]
 pub(crate) struct FilesTarArgs {
-    /// The point: its id or the beginning of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
+    /// The point: its id or a prefix of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
     /// time
     #[arg(value_name = "POINT")]
     pub(crate) point: String,
 
-    /// The path on the machine, such as /srv or C:/Users
+    /// The path in the VM, such as /srv or C:/Users
     #[arg(value_name = "PATH")]
     pub(crate) path: OsString,
 
@@ -124,7 +124,7 @@ pub(crate) struct FilesFindArgs {
     #[arg(value_name = "ITEM")]
     pub(crate) item: String,
 
-    /// The file's name, in capital or small letters. * and ? stand for other letters
+    /// The file's name, case-insensitive. * and ? are wildcards
     #[arg(value_name = "NAME")]
     pub(crate) name: OsString,
 

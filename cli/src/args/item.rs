@@ -20,7 +20,7 @@ pub(crate) enum ItemVerb {
     Rename(ItemRenameArgs),
     Unprotect(ItemUnprotectArgs),
     Discover(ItemDiscoverArgs),
-    /// Rules: which new machines the cluster protects by itself
+    /// Rules: which new VMs the cluster protects automatically
     #[command(subcommand, arg_required_else_help = true)]
     Rule(RuleVerb),
 }
@@ -67,7 +67,7 @@ pub(crate) struct ItemProtectArgs {
     #[arg(long)]
     pub(crate) allow_live: bool,
 
-    /// Let images refer to files outside their folder. Use this only for images from a trusted source
+    /// Let images refer to files outside their directory. Use this only for images from a trusted source
     #[arg(long)]
     pub(crate) allow_backing: bool,
 

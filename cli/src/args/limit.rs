@@ -8,7 +8,7 @@ use super::common::word_of;
 #[derive(Debug, Subcommand)]
 pub(crate) enum LimitVerb {
     Set(LimitSetArgs),
-    /// Lists the limits, and the values that count now
+    /// Lists the limits, and the values that apply now
     List,
     Remove(LimitRemoveArgs),
 }
@@ -24,7 +24,7 @@ const LIMITED: [(&str, &str); 4] = [
     ("job", "One job, until it ends"),
 ];
 
-/// Limits the use of a store, a worker, a host or a job; running jobs follow within a second
+/// Limits the bandwidth, request rate or concurrency of a store, worker, host or job; running jobs adapt within a second
 ///
 /// --when makes a rule for some hours, in addition to the rule for all other hours. A rule limits only the values that
 /// you name. It replaces an earlier rule for the same hours.
@@ -38,19 +38,19 @@ pub(crate) struct LimitSetArgs {
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 
-    /// Bytes a second to the store, or for a host bytes read from its disks: 50MB/s, 20MiB/s, 400Mbit/s
+    /// Upload bandwidth to the store, or for a host the read rate of its disks: 50MB/s, 20MiB/s, 400Mbit/s
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     pub(crate) upload: Option<u64>,
 
-    /// Bytes a second from the store, or for a host bytes written to its disks
+    /// Download bandwidth from the store, or for a host the write rate of its disks
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     pub(crate) download: Option<u64>,
 
-    /// Requests a second: 100/s
+    /// Requests per second: 100/s
     #[arg(long, value_name = "RATE", value_parser = parse_requests)]
     pub(crate) requests: Option<u32>,
 
-    /// Jobs at a time, or for a job its requests at a time
+    /// Concurrent jobs, or for a job its concurrent requests
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) concurrency: Option<u32>,
 
@@ -66,11 +66,11 @@ pub(crate) struct LimitSetArgs {
 /// What one command may use of its store.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct OwnLimitArgs {
-    /// Send at most this many bytes a second to the store: 50MB/s, 20MiB/s, 400Mbit/s
+    /// Limit the upload bandwidth to the store: 50MB/s, 20MiB/s, 400Mbit/s
     #[arg(long, value_name = "RATE", value_parser = parse_own_rate)]
     pub(crate) limit_upload: Option<u64>,
 
-    /// Read at most this many bytes a second from the store
+    /// Limit the download bandwidth from the store
     #[arg(long, value_name = "RATE", value_parser = parse_own_rate)]
     pub(crate) limit_download: Option<u64>,
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 
-/// Logs in to a cluster: saves its addresses, its authority and your token
+/// Logs in to a cluster: saves its addresses, its CA certificate and your token
 ///
 /// The command asks for the token, or reads it from a file. You cannot write it on the command line, where others could
 /// see it. The command saves everything in HOME/clusters/NAME, which only you can read. Afterwards use --cluster NAME,
@@ -15,8 +15,7 @@ pub(crate) struct LoginArgs {
     #[arg(value_name = "HOST:PORT")]
     pub(crate) addresses: String,
 
-    /// The fingerprint that `tresor cluster init` printed: the SHA-256 of the authority's certificate, 64 hexadecimal
-    /// digits
+    /// The fingerprint that `tresor cluster init` printed: the SHA-256 of the CA certificate, 64 hexadecimal digits
     #[arg(long, value_name = "SHA256")]
     pub(crate) ca_fingerprint: String,
 

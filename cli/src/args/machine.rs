@@ -17,7 +17,7 @@ const OF_FILES: [&str; 6] = [
 /// What is said of an item that is a machine.
 #[derive(Debug, Args)]
 pub(crate) struct MachineArgs {
-    /// Back up this machine of libvirt, also while it runs: its name, its UUID, or HOST:NAME
+    /// Back up this libvirt VM, even while it runs: its name, its UUID, or HOST:NAME
     #[arg(long, value_name = "MACHINE", conflicts_with_all = OF_FILES)]
     pub(crate) machine: Option<String>,
 
@@ -26,8 +26,8 @@ pub(crate) struct MachineArgs {
     #[arg(long, value_name = "SOCKET", conflicts_with = "machine", conflicts_with_all = OF_FILES)]
     pub(crate) qmp: Option<String>,
 
-    /// How to hold the guest while its backup begins. agent: the guest agent freezes the file systems; suspend: the
-    /// machine stands still; none: the guest goes on [default: agent]
+    /// How to quiesce the VM while its backup begins. agent: the guest agent freezes the file systems; suspend: the VM
+    /// is paused; none: the VM keeps running [default: agent]
     #[arg(long, value_name = "HOW", value_parser = ["agent", "suspend", "none"])]
     pub(crate) freeze: Option<String>,
 
@@ -35,19 +35,19 @@ pub(crate) struct MachineArgs {
     #[arg(long = "mount", value_name = "PATH")]
     pub(crate) mounts: Vec<String>,
 
-    /// Run this program of the host's hook folder before and after the freeze; '' for none
+    /// Run this program from the host's hook directory before and after the freeze; '' for none
     #[arg(long, value_name = "NAME")]
     pub(crate) hook: Option<String>,
 
-    /// How long the hook may take, each time [default: 30s]
+    /// The timeout for each run of the hook [default: 30s]
     #[arg(long, value_name = "TIME")]
     pub(crate) hook_limit: Option<String>,
 
-    /// Back up the machine even if the hook fails
+    /// Back up the VM even if the hook fails
     #[arg(long)]
     pub(crate) hook_may_fail: bool,
 
-    /// Every Nth backup reads all disks in full, to check the machine's record of changes [default: 30]
+    /// Every Nth backup reads all disks in full, to check the VM's changed block tracking (CBT) [default: 30]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) read_all_every: Option<u32>,
 }
@@ -62,28 +62,28 @@ impl MachineArgs {
 /// The machine that a restore makes of a point.
 #[derive(Debug, Args)]
 pub(crate) struct NewMachineArgs {
-    /// Also define this machine in libvirt, with the restored disks in the folder PATH: NAME or HOST:NAME. It gets a new
-    /// UUID and new MAC addresses, and is not started. Without --to, the disks go into /var/lib/libvirt/images/NAME. For
-    /// several points: HOST, and each machine gets the name of its item
+    /// Also define this VM in libvirt, with the restored disks in the directory PATH: NAME or HOST:NAME. It gets a new
+    /// UUID and new MAC addresses, and is not started. Without --to, the disks go into /var/lib/libvirt/images/NAME.
+    /// For several points: HOST, and each VM gets the name of its item
     #[arg(long, value_name = "MACHINE", conflicts_with_all = ["disks", "allow_damage"])]
     pub(crate) machine: Option<String>,
 
-    /// Put a network card that was in network OLD into network NEW of the host; may be repeated. All other cards come up
-    /// disconnected
+    /// Connect a network interface that was in network OLD to the host's network NEW; may be repeated. All other
+    /// interfaces come up disconnected
     #[arg(long = "network", value_name = "OLD=NEW", value_parser = parse_label, requires = "machine")]
     pub(crate) networks: Vec<(String, String)>,
 
-    /// Keep the UUID and the MAC addresses, because the old machine is gone. With --overwrite this replaces a machine
-    /// that is off
+    /// Keep the UUID and the MAC addresses, because the old VM is gone. With --overwrite this replaces a VM that is
+    /// shut off
     #[arg(long, requires = "machine")]
     pub(crate) same_identity: bool,
 
-    /// Start the machine
+    /// Start the VM
     #[arg(long, requires = "machine")]
     pub(crate) start: bool,
 
-    /// Start the machine at once. It reads from the recovery point what its new disks do not have yet. On a host without
-    /// libvirt the command prints the options for QEMU
+    /// Instant recovery: start the VM immediately. It reads blocks that are not restored yet from the recovery point.
+    /// On a host without libvirt the command prints the options for QEMU
     #[arg(long, requires = "machine", conflicts_with_all = ["overwrite", "in_place"])]
     pub(crate) start_now: bool,
 }
@@ -102,9 +102,9 @@ pub(crate) enum RuleVerb {
     },
 }
 
-/// Adds a rule that protects new machines
+/// Adds a rule that protects new VMs
 ///
-/// The first rule that matches a machine counts. Machines that you unprotect stay unprotected.
+/// The first rule that matches a VM applies. VMs that you unprotect stay unprotected.
 #[derive(Debug, Args)]
 pub(crate) struct RuleAddArgs {
     /// Its name
@@ -115,20 +115,20 @@ pub(crate) struct RuleAddArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) policy: String,
 
-    /// Only machines whose name fits: * stands for any characters, ? for one
+    /// Only VMs whose name matches: * stands for any characters, ? for one
     #[arg(long = "match", value_name = "PATTERN", default_value = "*")]
     pub(crate) pattern: String,
 
-    /// Only machines on this host
+    /// Only VMs on this host
     #[arg(long, value_name = "HOST", default_value = "")]
     pub(crate) host: String,
 
-    /// Only machines whose definition says so in its metadata; may be repeated
+    /// Only VMs whose definition has this in its metadata; may be repeated
     #[arg(long = "metadata", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) metadata: Vec<(String, String)>,
 }
 
-/// Lists the machines on the hosts of workers, and which of them are protected
+/// Lists the VMs on the workers' hosts, and which of them are protected
 #[derive(Debug, Args)]
 pub(crate) struct ItemDiscoverArgs {
     /// Show only these: new (no rule protects them), protected, unprotected, or gone (no worker sees them)

@@ -104,7 +104,7 @@ pub(crate) struct Cli {
 /// Options of every command. They win over the environment, which wins over HOME/config.toml.
 #[derive(Debug, Args, Default)]
 pub(crate) struct GlobalArgs {
-    /// The folder for vaults, keys and the chunk index [env: TRESOR_HOME] [default: the user's data folder/tresor]
+    /// The directory for vaults, keys and the chunk index [env: TRESOR_HOME] [default: the user's data directory/tresor]
     #[arg(long, global = true, value_name = "DIR", value_hint = ValueHint::DirPath, help_heading = GLOBAL)]
     pub(crate) home: Option<PathBuf>,
 
@@ -187,7 +187,7 @@ pub(crate) enum Verb {
     Backup(BackupArgs),
     Restore(RestoreArgs),
     Serve(ServeArgs),
-    /// Shows whether everything is protected, and which problems need a person
+    /// Shows whether everything is protected, and which problems need attention
     ///
     /// The first line is the verdict. Without --check, the exit code is 0 even if there are problems. The text lists them,
     /// and `warnings` with --json.
@@ -196,7 +196,7 @@ pub(crate) enum Verb {
         #[arg(long)]
         check: bool,
     },
-    /// Items: protected machines, their disks, and where to read them
+    /// Items: protected VMs, their disks, and where to read them
     #[command(subcommand, arg_required_else_help = true)]
     Item(ItemVerb),
     /// Policies: when to back up, and which points to keep
@@ -208,7 +208,7 @@ pub(crate) enum Verb {
     /// Recovery points: one item at one moment
     #[command(subcommand, arg_required_else_help = true)]
     Point(PointVerb),
-    /// Files: lists and restores single files of recovery points
+    /// File-level restore: lists and restores single files of recovery points
     #[command(subcommand, arg_required_else_help = true)]
     Files(FilesVerb),
     /// Jobs: backups, restores, verifies and other work
@@ -218,28 +218,28 @@ pub(crate) enum Verb {
     Console(ConsoleArgs),
     Login(LoginArgs),
     Logout(LogoutArgs),
-    /// The whole cluster: its machines, tokens and state
+    /// The whole cluster: its hosts, tokens and state
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(ClusterVerb),
-    /// Coordinators: the processes that plan the work
+    /// Coordinators: the processes that schedule jobs
     #[command(subcommand, arg_required_else_help = true)]
     Coordinator(CoordinatorVerb),
     /// Workers: the processes that read, store and restore disks
     #[command(subcommand, arg_required_else_help = true)]
     Worker(WorkerVerb),
-    /// Limits: bytes and requests a second, jobs at a time
+    /// Limits: bandwidth, request rate and concurrent jobs
     #[command(subcommand, arg_required_else_help = true)]
     Limit(LimitVerb),
     /// Notifications: messages about failures, late items and damage
     #[command(subcommand, arg_required_else_help = true)]
     Notify(NotifyVerb),
-    /// This home's node: runs schedules on one machine
+    /// This home's node: runs schedules in standalone mode
     #[command(subcommand, arg_required_else_help = true)]
     Node(NodeVerb),
     /// The audit trail: who did what
     #[command(subcommand, arg_required_else_help = true)]
     Audit(AuditVerb),
-    /// Reports: is everything safe, how much space does it take, who did what
+    /// Reports: protection, capacity and audit
     #[command(subcommand, arg_required_else_help = true)]
     Report(ReportVerb),
     SupportBundle(SupportBundleArgs),
@@ -254,10 +254,10 @@ pub(crate) enum Verb {
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
-    /// Writes the manual pages into a folder
+    /// Writes the manual pages into a directory
     #[command(hide = true)]
     Man {
-        /// The folder, which is made if it does not exist
+        /// The directory, which is made if it does not exist
         #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
         folder: PathBuf,
     },

@@ -26,9 +26,9 @@ pub(crate) enum NotifyVerb {
 
 /// Adds a channel: a webhook, Slack or a similar service, or mail
 ///
-/// URLs often contain a token, and every user of a machine can read arguments. So write @FILE to read the URL from a
-/// file, or - for standard input. A channel gets messages when a backup, restore or verify fails for good, when an item
-/// is late, and when there is damage. It gets another message when the problem is over. One message covers everything
+/// URLs often contain a token, and every user of a host can read arguments. So write @FILE to read the URL from a file,
+/// or - for standard input. A channel gets messages when a backup, restore or verify fails permanently, when an item is
+/// late, and when there is damage. It gets another message when the problem is resolved. One message covers everything
 /// that happens at the same time.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("to").required(true).args(["webhook", "slack", "email"]))]

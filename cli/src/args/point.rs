@@ -10,26 +10,26 @@ pub(crate) enum PointVerb {
     List(PointListArgs),
     /// Shows one recovery point
     Show {
-        /// The point: its id or the beginning of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
+        /// The point: its id or a prefix of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
         /// time
         #[arg(value_name = "POINT")]
         point: String,
     },
     Diff(PointDiffArgs),
-    /// Holds recovery points: nobody and no policy removes them until you release them
+    /// Puts recovery points on legal hold: no user or policy can remove them until you release them
     Hold {
-        /// The points: their ids or the beginnings of them, or other names of points
+        /// The points: their ids or prefixes of them, or other names of points
         #[arg(required = true, value_name = "POINT")]
         points: Vec<String>,
 
-        /// The reason, for people who find the points held
+        /// The reason for the hold, shown to other users
         #[arg(long, value_name = "TEXT")]
         reason: String,
     },
-    /// Releases held points: their policies decide again how long they stay
+    /// Releases the legal hold on points: the retention of their policies applies again
     Release(PointNamesArgs),
     Remove(PointRemoveArgs),
-    /// Makes removed recovery points visible again
+    /// Undeletes soft-deleted recovery points
     Undelete(PointNamesArgs),
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct PointListArgs {
     #[arg(value_name = "ITEM")]
     pub(crate) item: Option<String>,
 
-    /// Also show removed points
+    /// Also show soft-deleted points
     #[arg(long)]
     pub(crate) all: bool,
 
@@ -51,18 +51,18 @@ pub(crate) struct PointListArgs {
 /// Points.
 #[derive(Debug, Args)]
 pub(crate) struct PointNamesArgs {
-    /// The points: their ids or the beginnings of them, or other names of points
+    /// The points: their ids or prefixes of them, or other names of points
     #[arg(required = true, value_name = "POINT")]
     pub(crate) points: Vec<String>,
 }
 
-/// Hides recovery points; for at least seven days `tresor point undelete` shows them again
+/// Soft-deletes recovery points; `tresor point undelete` brings them back for at least seven days
 #[derive(Debug, Args)]
 pub(crate) struct PointRemoveArgs {
     #[command(flatten)]
     pub(crate) names: PointNamesArgs,
 
-    /// Give the points up now: nobody can show them again, and the next cycles delete their data
+    /// Delete the points permanently now: nobody can undelete them, and the next garbage collection runs delete their data
     #[arg(long)]
     pub(crate) forget: bool,
 

@@ -44,7 +44,7 @@ pub(crate) struct PolicyOptions {
     #[arg(long, value_name = "TIME")]
     pub(crate) jitter: Option<String>,
 
-    /// Which points to keep: "last 3, daily 7, weekly 4, monthly 12, yearly 2"
+    /// The retention (GFS), which says which points to keep: "last 3, daily 7, weekly 4, monthly 12, yearly 2"
     #[arg(long, value_name = "TEXT")]
     pub(crate) retention: Option<String>,
 
@@ -52,12 +52,14 @@ pub(crate) struct PolicyOptions {
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) priority: Option<i32>,
 
-    /// An item counts as late when its backup is overdue by this time: 26h
+    /// An item is late once this time has passed since its last successful backup: 26h. With a schedule, the next
+    /// backup must also be overdue by this time or one hour, whichever is shorter. Protecting the item or changing the
+    /// policy's timing restarts the count
     #[arg(long, value_name = "TIME")]
     pub(crate) late_after: Option<String>,
 
-    /// Back up all machines under this policy as they were at one moment. freeze: their guest agents freeze the file
-    /// systems for it; suspend: the machines stand still; none: each by itself
+    /// Back up all VMs under this policy at one instant, as a consistency group. freeze: their guest agents freeze the
+    /// file systems; suspend: the VMs are paused; none: each VM is backed up separately
     #[arg(long, value_name = "HOW", value_parser = ["freeze", "suspend", "none"])]
     pub(crate) together: Option<String>,
 }

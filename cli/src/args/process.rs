@@ -9,10 +9,10 @@ pub(crate) const PORT: u16 = 7420;
 /// Where a worker has its metrics, by default; 7421 is the coordinator's, and 7422 is where workers answer each other.
 pub(crate) const METRICS_PORT: u16 = 7423;
 
-/// Makes a new cluster, with this machine as its first coordinator
+/// Bootstraps a new cluster, with this host as its first coordinator
 ///
-/// The command makes the cluster's authority and the first administrator's token. It prints the token only once. Then
-/// start the coordinator with `tresor coordinator start`, and log in with `tresor login`.
+/// The command creates the cluster's certificate authority (CA) and the first administrator's token. It prints the
+/// token only once. Then start the coordinator with `tresor coordinator start`, and log in with `tresor login`.
 #[derive(Debug, Args)]
 pub(crate) struct ClusterInitArgs {
     /// The cluster's name, for people
@@ -27,14 +27,14 @@ pub(crate) struct ClusterInitArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) coordinator: Option<String>,
 
-    /// The coordinator's folder [default: HOME/coordinator]
+    /// The coordinator's directory [default: HOME/coordinator]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(crate) data: Option<PathBuf>,
 }
 
 /// Runs a coordinator until you stop it
 ///
-/// To join a cluster, the first start on a machine needs --join, --token-file and --address. Later starts need none of
+/// To join a cluster, the first start on a host needs --join, --token-file and --address. Later starts need none of
 /// them.
 #[derive(Debug, Args)]
 pub(crate) struct CoordinatorStartArgs {
@@ -70,16 +70,16 @@ pub(crate) struct CoordinatorStartArgs {
     #[arg(long, value_name = "ZONE", default_value = "UTC")]
     pub(crate) zone: String,
 
-    /// The coordinator's folder [default: HOME/coordinator]
+    /// The coordinator's directory [default: HOME/coordinator]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(crate) data: Option<PathBuf>,
 }
 
 /// Runs a worker until you stop it
 ///
-/// To join a cluster, the first start on a machine needs --join and --token-file. Later starts need neither. With a
-/// token of another cluster, the worker leaves its old cluster. That is how it joins a recovered cluster (`tresor
-/// cluster restore`).
+/// To join a cluster, the first start on a host needs --join and --token-file. Later starts need neither. With a token
+/// of another cluster, the worker leaves its old cluster. That is how it joins a recovered cluster
+/// (`tresor cluster restore`).
 #[derive(Debug, Args)]
 pub(crate) struct WorkerStartArgs {
     /// Join the cluster with coordinators at these addresses, separated by commas
@@ -108,11 +108,11 @@ pub(crate) struct WorkerStartArgs {
     #[arg(long, conflicts_with = "metrics_address")]
     pub(crate) no_metrics: bool,
 
-    /// Run only jobs: other workers answer for the chunk index
+    /// Run only jobs: other workers serve the chunk index
     #[arg(long)]
     pub(crate) no_slots: bool,
 
-    /// Run no jobs: only answer for a share of the chunk index
+    /// Run no jobs: only serve a share of the chunk index
     #[arg(long, conflicts_with = "no_slots")]
     pub(crate) no_jobs: bool,
 
@@ -124,7 +124,7 @@ pub(crate) struct WorkerStartArgs {
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub(crate) labels: Vec<String>,
 
-    /// How many jobs the worker runs at a time
+    /// The maximum number of concurrent jobs on this worker
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) permits: u32,
 
@@ -140,7 +140,7 @@ pub(crate) struct WorkerStartArgs {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "join")]
     pub(crate) coordinators: Vec<String>,
 
-    /// The worker's folder [default: HOME/worker]
+    /// The worker's directory [default: HOME/worker]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(crate) data: Option<PathBuf>,
 }

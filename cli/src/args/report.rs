@@ -31,7 +31,7 @@ pub(crate) enum ReportFormat {
 /// What every report takes.
 #[derive(Debug, Args)]
 pub(crate) struct ReportArgs {
-    /// The format of the report [default: by the ending of --output, else table]
+    /// The format of the report [default: by the extension of --output, else table]
     #[arg(long, value_enum, value_name = "FORMAT")]
     pub(crate) format: Option<ReportFormat>,
 
@@ -51,7 +51,7 @@ pub(crate) struct ReportArgs {
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<String>,
 
-    /// The end, which itself is not covered [default: now]
+    /// The end, exclusive [default: now]
     #[arg(long, value_name = "TIME")]
     pub(crate) until: Option<String>,
 
@@ -91,9 +91,9 @@ pub(crate) struct ProtectionArgs {
     pub(crate) check: bool,
 }
 
-/// Reports how much backups read, and how much they put into stores, by vault, item and day
+/// Reports how much backups read, and how much they write to stores, by vault, item and day
 ///
-/// The numbers count the data that jobs put into stores. They do not shrink when points expire. The report says which
+/// The numbers count the data that jobs write to stores. They do not shrink when points expire. The report says which
 /// numbers are unknown.
 #[derive(Debug, Args)]
 pub(crate) struct CapacityArgs {

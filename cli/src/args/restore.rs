@@ -12,17 +12,17 @@ use super::machine::NewMachineArgs;
 
 /// Restores the disks of a recovery point, and checks every byte
 ///
-/// The command writes one disk to a file or a block device, and several disks into a folder as DISK.EXT. It changes
-/// existing files only with --overwrite or --in-place. Several points go into one folder, with a folder for each item.
+/// The command writes one disk to a file or a block device, and several disks into a directory as DISK.EXT. It changes
+/// existing files only with --overwrite or --in-place. Several points go into one directory, with a directory for each item.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The point: its id or the beginning of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
+    /// The point: its id or a prefix of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
     /// time
     #[arg(value_name = "POINT", required_unless_present = "all_of")]
     pub(crate) points: Vec<String>,
 
-    /// Restore all items whose disks or machines are on this host, or were there at their last backup: the newest point of
-    /// each that is not damaged
+    /// Restore all items whose disks or VMs are on this host, or were there at their last backup. Each gets its newest
+    /// undamaged point
     #[arg(long, value_name = "HOST", conflicts_with_all = ["points", "disks"])]
     pub(crate) all_of: Option<String>,
 
@@ -30,7 +30,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long = "disk", value_name = "NAME")]
     pub(crate) disks: Vec<String>,
 
-    /// The target: a file or block device for one disk, a folder for several. In a cluster HOST:PATH, or PATH with
+    /// The target: a file or block device for one disk, a directory for several. In a cluster HOST:PATH, or PATH with
     /// --worker
     #[arg(long, value_name = "PATH", value_hint = clap::ValueHint::AnyPath, required_unless_present = "machine")]
     pub(crate) to: Option<PathBuf>,

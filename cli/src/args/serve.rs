@@ -2,14 +2,14 @@
 
 use clap::Args;
 
-/// Serves the disks of a recovery point over NBD, to read them without a restore
+/// Exports the disks of a recovery point over NBD, to read them without a restore
 ///
-/// Prints an address for each disk. QEMU, nbdcopy, libguestfs and others read such a disk as if it were there, and cannot
-/// change it. In a home the command serves until you interrupt it. In a cluster a worker serves until you cancel its job.
-/// The point stays as long as it is served.
+/// Prints an address for each NBD export. QEMU, nbdcopy, libguestfs and other clients use it as a read-only disk. In a
+/// home the command serves until you interrupt it. In a cluster a worker serves until you cancel its job. The point is
+/// kept as long as it is served.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// The point: its id or the beginning of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
+    /// The point: its id or a prefix of it, ITEM for the item's newest point, or ITEM@TIME for the newest at that
     /// time
     #[arg(value_name = "POINT")]
     pub(crate) point: String,

@@ -10,13 +10,13 @@ use super::vault::LEVELS;
 #[derive(Debug, Subcommand)]
 pub(crate) enum StoreVerb {
     Add(StoreAddArgs),
-    /// Lists the stores of a vault, and what each still lacks
+    /// Lists the stores of a vault, and the replication backlog of each
     List {
         /// The vault [default: the one of --vault]
         #[arg(value_name = "NAME")]
         name: Option<String>,
     },
-    /// Gives a store no new recovery points. Its present ones can still be restored from it
+    /// Stops writing new recovery points to a store. You can still restore its existing points
     Drain(StoreOfArgs),
     /// Writes to a store again after `drain`
     Fill(StoreOfArgs),
@@ -53,10 +53,10 @@ pub(crate) struct StoreOfArgs {
     pub(crate) store: String,
 }
 
-/// Adds a store to a vault, and copies all recovery points there
+/// Adds a store to a vault as a replica, and replicates all recovery points to it
 ///
-/// Any store can restore every recovery point that it shows, even when all others are lost. Backups write to direct stores
-/// themselves. Copies are brought to stores that follow.
+/// Any store can restore every recovery point that it shows, even when all others are lost. Backups write to
+/// synchronous replicas (`direct`) themselves. Asynchronous replicas (`follows`) receive copies afterwards.
 #[derive(Debug, Args)]
 pub(crate) struct StoreAddArgs {
     /// The vault
@@ -71,7 +71,7 @@ pub(crate) struct StoreAddArgs {
     #[arg(long, value_name = "LABEL", default_value = "")]
     pub(crate) region: String,
 
-    /// How data come there [default: follows, if it is in another region than the first store]
+    /// The replication mode [default: follows, if the store is in another region than the first store]
     #[arg(long, value_parser = word_of(ROLES))]
     pub(crate) role: Option<String>,
 
@@ -90,7 +90,7 @@ const ROLES: [(&str, &str); 2] = [
     ("follows", "Copies are brought there"),
 ];
 
-/// Takes a store out of a vault
+/// Removes a store from a vault
 ///
 /// Its data stay there. The command fails if another store lacks recovery points that this one has.
 #[derive(Debug, Args)]
@@ -102,7 +102,7 @@ pub(crate) struct StoreRemoveArgs {
     #[arg(long, conflicts_with = "lost")]
     pub(crate) delete_data: bool,
 
-    /// The store is lost: give up the recovery points that only this store had
+    /// The store is lost: accept the loss of the recovery points that only this store had
     #[arg(long)]
     pub(crate) lost: bool,
 
@@ -111,7 +111,7 @@ pub(crate) struct StoreRemoveArgs {
     pub(crate) yes: bool,
 }
 
-/// Fills a new store, and then takes another one out of the vault
+/// Replicates to a new store, and then removes the old one from the vault
 #[derive(Debug, Args)]
 pub(crate) struct StoreReplaceArgs {
     #[command(flatten)]
@@ -121,7 +121,7 @@ pub(crate) struct StoreReplaceArgs {
     #[arg(value_name = "URL")]
     pub(crate) url: String,
 
-    /// A label for the region of the new store [default: that of the other one]
+    /// A label for the region of the new store [default: that of the old store]
     #[arg(long, value_name = "LABEL")]
     pub(crate) region: Option<String>,
 
@@ -134,13 +134,13 @@ pub(crate) struct StoreReplaceArgs {
     pub(crate) detach: bool,
 }
 
-/// Checks one store of a vault, and mends from the others what is damaged there
+/// Verifies one store of a vault, and repairs damaged objects from the other stores
 #[derive(Debug, Args)]
 pub(crate) struct StoreVerifyArgs {
     #[command(flatten)]
     pub(crate) of: StoreOfArgs,
 
-    /// How closely to look
+    /// The verify level
     #[arg(long, value_parser = one_of(&LEVELS), default_value = "checks")]
     pub(crate) level: Level,
 
@@ -164,23 +164,23 @@ pub(crate) struct StoreSetArgs {
     )]
     pub(crate) store: Option<String>,
 
-    /// How data come there
+    /// The replication mode
     #[arg(long, value_parser = word_of(ROLES), conflicts_with = "least")]
     pub(crate) role: Option<String>,
 
-    /// Read and check every byte within this time, such as 30d; 0d ends this
+    /// Read and verify every byte within this time, such as 30d; 0d turns this off
     #[arg(long, value_name = "SPAN", conflicts_with_all = ["role", "least"])]
     pub(crate) read_every: Option<String>,
 
-    /// Of the whole vault: a backup counts only when it is complete in so many stores
+    /// The write quorum of the whole vault: a backup counts only when it is complete in this many stores
     #[arg(long, value_name = "N")]
     pub(crate) least: Option<u32>,
 }
 
-/// Makes other stores the direct ones of a vault
+/// Fails a vault over to other stores, which become its synchronous replicas (`direct`)
 ///
-/// Backups first wait until these stores have everything. With --now nobody waits: the command names the recovery points
-/// that only the other stores have. They come back with these stores.
+/// Backups first wait until these stores are in sync. With --now they do not wait, and the command lists the recovery
+/// points that only the other stores have. Those points return when their stores do.
 #[derive(Debug, Args)]
 pub(crate) struct FailOverArgs {
     /// The vault
@@ -191,7 +191,7 @@ pub(crate) struct FailOverArgs {
     #[arg(long, value_name = "STORE", required = true)]
     pub(crate) to: Vec<String>,
 
-    /// Do not wait, because the other stores are lost or away
+    /// Do not wait, because the other stores are lost or offline
     #[arg(long)]
     pub(crate) now: bool,
 
@@ -202,15 +202,15 @@ pub(crate) struct FailOverArgs {
 
 /// Copies a vault from one store to another, without its keys
 ///
-/// A large vault may travel on a disk. Copy it there, carry the disk to the other place, and copy it from there into the
-/// new store. Then `tresor vault store add` only copies what is new since then.
+/// Use this to seed a replica of a large vault. Copy the vault to a disk, carry it to the other site, and copy it into
+/// the new store. Then `tresor vault store add` replicates only newer data.
 #[derive(Debug, Args)]
 pub(crate) struct VaultSeedArgs {
-    /// The store with the vault
+    /// The source store
     #[arg(value_name = "FROM")]
     pub(crate) from: String,
 
-    /// The store that gets a copy
+    /// The target store
     #[arg(value_name = "TO")]
     pub(crate) to: String,
 }

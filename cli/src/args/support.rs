@@ -4,21 +4,21 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 
-/// Writes one file for people who help you: settings, versions, logs, metrics and the cluster's state, without secrets
+/// Writes a support bundle: settings, versions, logs, metrics and the cluster's state in one file, without secrets
 ///
 /// If something is missing, the file says so. It is a tar archive, compressed with zstd. Look into it before you send
 /// it: tar --zstd -tvf FILE.
 #[derive(Debug, Args)]
 pub(crate) struct SupportBundleArgs {
-    /// The file to write [default: tresor-support-DATE.tar.zst in this folder]
+    /// The file to write [default: tresor-support-DATE.tar.zst in this directory]
     #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) output: Option<PathBuf>,
 
-    /// Include logs and failed jobs of this last time: 30m, 24h, 7d
+    /// Include logs and failed jobs from this period before now: 30m, 24h, 7d
     #[arg(long, value_name = "SPAN", default_value = "24h", value_parser = parse_span)]
     pub(crate) since: i64,
 
-    /// Replace the names of items, vaults, policies, hosts, machines, disks and stores by pseudonyms
+    /// Replace the names of items, vaults, policies, hosts, VMs, disks and stores with pseudonyms
     ///
     /// A name has the same pseudonym in every bundle of this home, so that you can compare two bundles.
     #[arg(long)]

@@ -24,7 +24,7 @@ pub(crate) enum VaultVerb {
     },
     Verify(VaultVerifyArgs),
     Sweep(VaultSweepArgs),
-    /// Builds the chunk index of a vault again from its store
+    /// Rebuilds the chunk index of a vault from its store
     Rebuild {
         /// The vault [default: the one of --vault]
         #[arg(value_name = "NAME")]
@@ -42,7 +42,7 @@ pub(crate) enum VaultVerb {
     },
     RecoveryKit(VaultKitArgs),
     Remove(VaultRemoveArgs),
-    /// Stores: where a vault lies, and copies of it elsewhere
+    /// Stores and replication: where a vault and its replicas are kept
     #[command(subcommand, arg_required_else_help = true)]
     Store(StoreVerb),
     FailOver(FailOverArgs),
@@ -54,9 +54,9 @@ pub(crate) enum VaultVerb {
 
 /// Makes a vault in a store that has none yet
 ///
-/// --store names the store; without it the vault is in the home. Give it again for each further store. The command also makes a key file in the home. With
-/// --passphrase a passphrase opens the vault instead, and this machine has no key. In a cluster a worker makes the
-/// vault, so workers must reach the store. The cluster keeps the key.
+/// --store names the store; without it the vault is in the home. Repeat it for each replica. The command also makes a
+/// key file in the home. With --passphrase a passphrase opens the vault instead, and this host has no key. In a cluster
+/// a worker makes the vault, so workers must reach the store. The cluster keeps the key.
 #[derive(Debug, Args)]
 pub(crate) struct VaultCreateArgs {
     /// The vault's name: 2 to 50 letters, digits and hyphens, beginning with a letter
@@ -113,7 +113,7 @@ pub(crate) struct VaultVerifyArgs {
     #[arg(value_name = "NAME")]
     pub(crate) name: Option<String>,
 
-    /// How closely to look
+    /// The verify level
     #[arg(long, value_parser = one_of(&LEVELS), default_value = "checks")]
     pub(crate) level: Level,
 
@@ -150,10 +150,11 @@ pub(super) const LEVELS: [(&str, &str, Level); 5] = [
     ("all", "All of these checks", Level::All),
 ];
 
-/// Frees the space of data that no recovery point needs
+/// Runs garbage collection: deletes data that no recovery point needs
 ///
-/// This also happens by itself: every day Tresor looks for such data, and deletes it a day later. Backups and restores go
-/// on meanwhile. Without an option the command does what is due now, and says what happens next.
+/// Garbage collection also runs automatically: every day Tresor looks for unreferenced data, and deletes it a day
+/// later. Backups and restores continue meanwhile. Without an option the command does what is due now, and says what
+/// happens next.
 #[derive(Debug, Args)]
 pub(crate) struct VaultSweepArgs {
     /// The vault [default: the one of --vault]
@@ -164,19 +165,19 @@ pub(crate) struct VaultSweepArgs {
     #[arg(long, conflicts_with_all = ["now", "pause", "resume", "min_age"])]
     pub(crate) dry_run: bool,
 
-    /// Delete such data at once, so that nobody has a day to stop this
+    /// Delete unreferenced data immediately, without the one-day grace period in which you could stop it
     #[arg(long, conflicts_with_all = ["pause", "resume", "min_age"])]
     pub(crate) now: bool,
 
-    /// Delete nothing more until --resume
+    /// Pause garbage collection: delete nothing more until --resume
     #[arg(long, conflicts_with = "resume")]
     pub(crate) pause: bool,
 
-    /// Go on after --pause
+    /// Resume garbage collection after --pause
     #[arg(long)]
     pub(crate) resume: bool,
 
-    /// Keep data that is younger than this, such as 30d, because the store bills it for that long in any case; 0d ends this
+    /// The store's minimum billed storage duration, such as 30d: keep data that is younger than this; 0d turns this off
     #[arg(long, value_name = "SPAN")]
     pub(crate) min_age: Option<String>,
 
@@ -219,7 +220,7 @@ pub(crate) struct VaultRemoveArgs {
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 
-    /// In a home: delete every recovery point and every object in the vault's store for ever
+    /// In a home: permanently delete every recovery point and every object in the vault's store
     #[arg(long)]
     pub(crate) delete_data: bool,
 
@@ -253,7 +254,7 @@ pub(crate) struct KeyAddArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with = "new_key_file")]
     pub(crate) new_passphrase_file: Option<PathBuf>,
 
-    /// What the slot allows to do
+    /// What the slot permits
     #[arg(long, value_parser = one_of(&GRANTS), default_value = "full")]
     pub(crate) grant: Grant,
 }
@@ -264,14 +265,14 @@ const GRANTS: [(&str, &str, Grant); 3] = [
     ("read", "Restore and verify", Grant::Read),
     (
         "sweep",
-        "List points and free space, without reading contents",
+        "List points and run garbage collection, without reading contents",
         Grant::Sweep,
     ),
 ];
 
 /// Gives a key slot a new key file or passphrase
 ///
-/// The old one stops working. The command stores no data again. With --compromised new backups also use new data keys.
+/// The old one stops working. The command rewrites no data. With --compromised new backups also use new data keys.
 #[derive(Debug, Args)]
 pub(crate) struct KeyRotateArgs {
     /// The slot [default: the one of this home's key file]

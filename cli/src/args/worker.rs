@@ -32,33 +32,33 @@ pub(crate) enum WorkerVerb {
         name: Option<String>,
     },
     Clean(WorkerCleanArgs),
-    /// Removes the bitmaps that would hinder a revert or a resize. Tresor's libvirt hook runs it
+    /// Removes the dirty bitmaps that would block a revert or a resize. Tresor's libvirt hook runs it
     ///
-    /// Its standard input is the definition of a machine that is about to start, or that has stopped.
+    /// Its standard input is the definition of a VM that is about to start, or that has stopped.
     Hook,
-    /// Looks after one running machine during its backup. Workers start it themselves, or systemd does
+    /// Guards one running VM during its backup. Workers start it themselves, or systemd does
     ///
-    /// Its standard input is the socket of the worker. It holds the guest while the backup begins, lets it go, and ends
-    /// the backup job, also if the worker dies.
+    /// Its standard input is the worker's socket. It freezes or pauses the VM while the backup begins, and then resumes
+    /// it. It also ends the backup job, even if the worker dies.
     Guard,
     /// Serves a recovery point for a job of a worker. Workers start it themselves, or systemd does
     ///
-    /// Its standard input is the socket of the worker. It goes on when the worker stops, because a machine may run on what
-    /// it serves. It ends with its job.
+    /// Its standard input is the worker's socket. It keeps running when the worker stops, because a VM may run from its
+    /// NBD export. It ends with its job.
     Serve,
 }
 
-/// Removes all bitmaps and checkpoints of Tresor from a machine or from images of this host
+/// Removes Tresor's changed block tracking (dirty bitmaps and checkpoints) from a VM or from images on this host
 ///
 /// Run it on the host, as root. It needs no cluster and no vault. The next backup of such a disk reads all of it.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub(crate) struct WorkerCleanArgs {
-    /// A qcow2 image that no machine uses now; its backing images are cleaned, too
+    /// A qcow2 image that no VM uses now; its backing images are cleaned, too
     #[arg(value_name = "IMAGE")]
     pub(crate) images: Vec<PathBuf>,
 
-    /// A machine of libvirt, running or off: its name or its UUID
+    /// A libvirt VM, running or shut off: its name or its UUID
     #[arg(long, value_name = "MACHINE")]
     pub(crate) machine: Option<String>,
 
@@ -67,7 +67,7 @@ pub(crate) struct WorkerCleanArgs {
     pub(crate) qmp: Option<PathBuf>,
 }
 
-/// Gives a worker no new work: it finishes its jobs, and its slots of the chunk index move to others, 256 a minute
+/// Drains a worker: it gets no new work and finishes its jobs. Its chunk index slots move to other workers, 256 per minute
 #[derive(Debug, Args)]
 pub(crate) struct WorkerDrainArgs {
     /// The worker
@@ -79,15 +79,15 @@ pub(crate) struct WorkerDrainArgs {
     pub(crate) wait: bool,
 }
 
-/// Removes a worker from the cluster for ever: others get its jobs and its slots of the chunk index. You need not drain
-/// a dead worker
+/// Removes a worker from the cluster permanently: others get its jobs and its chunk index slots. You need not drain a
+/// dead worker
 #[derive(Debug, Args)]
 pub(crate) struct WorkerRemoveArgs {
     /// The worker
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
 
-    /// Also remove a living worker that still has slots; others then build them again
+    /// Also remove a live worker that still has slots; other workers then rebuild them
     #[arg(long)]
     pub(crate) force: bool,
 
