@@ -54,7 +54,7 @@ pub(crate) struct PolicyOptions {
 
     /// An item is late once this time has passed since its last successful backup: 26h. With a schedule, the next
     /// backup must also be overdue by this time or one hour, whichever is shorter. Protecting the item or changing the
-    /// policy's timing restarts the count
+    /// policy's schedule or time zone restarts the count
     #[arg(long, value_name = "TIME")]
     pub(crate) late_after: Option<String>,
 

@@ -86,8 +86,8 @@ pub(crate) struct StoreAddArgs {
 
 /// How data come to a store.
 const ROLES: [(&str, &str); 2] = [
-    ("direct", "Backups write to it"),
-    ("follows", "Copies are brought there"),
+    ("direct", "Synchronous replica: backups write to it"),
+    ("follows", "Asynchronous replica: it receives copies after the backup"),
 ];
 
 /// Removes a store from a vault
