@@ -8,6 +8,9 @@
 //! The Raft [`node`] makes several coordinators agree on one order of commands. [`rpc`] has the services for people,
 //! workers and other coordinators.
 //!
+//! This crate re-exports the inner crates in `coordinator/*/`. Its own code starts, joins and recovers a coordinator (`process`), and
+//! simulates clusters (`simulation`).
+//!
 //! # Example
 #![doc = "```"]
 #![doc = include_str!("example.rs")]

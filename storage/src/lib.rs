@@ -13,6 +13,17 @@
 //! belongs, and [`manifest`] makes disks a point. [`index`] remembers where it is, and [`backend`] is the store.
 //! [`sweep`] frees the space of what no point needs any more. [`copy`] brings a vault to other stores.
 //!
+//! # Design choices
+//!
+//! - **Buffers are pooled and page-aligned.** A frame is compressed into one, and encrypted in place in its pack's buffer. Otherwise
+//!   copying and clearing pages would take a quarter of a first backup's time.
+//! - **Tresor has its own `file://` store.** The one of `object_store` syncs only directories that it made itself, and leaves temporary
+//!   files behind. On a local disk, unthrottled packs bypass the page cache, so they evict no data of VMs. Calls to a lost share hang, so
+//!   they have their own threads, and a directory has a minute to open.
+//! - **Small objects use zstd level 3, and data level 1.** Small objects are few, while data limits the speed.
+//! - **Every key slot is an X25519 recipient.** So whoever opens the vault can wrap new keys for every slot, and a rotation leaves none out.
+//! - **A throttle's slice has 4 KiB to 256 KiB.** It passes the limits of its job, worker and store.
+//!
 //! # Example
 #![doc = "```"]
 #![doc = include_str!("example.rs")]

@@ -1,17 +1,39 @@
 //! Moves the data: disk sources and sinks, and the pipelines between them and a vault.
 //!
+//! This crate has the agent and the metrics, and re-exports the inner crates in `worker/*/`.
+//!
 //! # Where to start
 //!
-//! **A backup begins in `backup/pipeline.rs`**, with [`backup::run`]: it opens a session, has the disks read, and
+//! **A backup begins in `worker/pipeline/src/backup/pipeline.rs`**, with [`backup::run`]: it opens a session, has the disks read, and
 //! commits the point. What it calls follows the way of the bytes: `backup/read.rs`, `segment.rs`, `frames.rs` and
 //! `packer.rs`. The packer hands packs to the crate `storage`, which puts them into the store.
 //!
-//! A restore begins in `restore/disks.rs`, with [`restore::run_disks`].
+//! A restore begins in `worker/pipeline/src/restore/disks.rs`, with [`restore::run_disks`].
 //!
 //! Both read a disk through [`source`], write one through [`sink`], and ask [`control`] who may write and when a point
 //! counts. [`agent`] calls them for a coordinator, and asks an [`index`] what the vault has already. [`home`] makes
-//! vaults and reads them without a coordinator. [`metrics`] counts what the pipelines do. [`sweep`] frees the space of
-//! what no recovery point needs any more. [`copies`] brings each of several stores what it lacks.
+//! vaults and reads them without a coordinator. [`metrics`] counts what the pipelines do. [`sweep`] does the
+//! garbage collection. [`copies`] brings each of several stores what it lacks.
+//!
+//! # Attempts
+//!
+//! A worker renews a lease at once, and then with every heartbeat. It opens a vault only if the header has the BLAKE3 hash that the log
+//! knows. It deletes a manifest only if the log certainly refused its report. If an earlier try got no answer, it first looks the result
+//! up.
+//!
+//! A lease carries its job's limit, and workers learn of changed limits within a second. Reporting a job log delays no job, and delays a
+//! shutdown by at most three seconds.
+//!
+//! # Cost of metrics
+//!
+//! `cargo bench -p tresor-benches --bench cut` measures it.
+//!
+//! | segment | additions | clock reads | time for metrics | time for the work |
+//! |---|---|---|---|---|
+//! | new | about 60 | about 40 | 1 µs | 7 ms to compress (0.02 %) |
+//! | unchanged | about 6 | about 4 | 0.17 µs | 210 µs to compare its fingerprint (0.1 %) |
+//!
+//! An unchanged segment in the page cache takes 32 more additions per throttle. A store request costs two clock reads.
 //!
 //! # Example
 #![doc = "```"]

@@ -7,24 +7,31 @@
 //! - [`plans`]: policies ready to be asked;
 //! - [`pass`]: one look at everything: what becomes due, what expires, what upkeep vaults need;
 //! - `placement`: which job a worker gets, and why another does not get it;
-//! - `apart`: what becomes of processes that outlive their workers;
+//! - `detached`: what becomes of processes that outlive their workers;
 //! - `limits`: what limits of use say now;
 //! - `shares`: how a limit is divided among the workers that use it;
 //! - `retries`: when a failed attempt is tried again;
 //! - `slots`: who answers for which share of the index;
-//! - `forming`: whether backups wait for that;
-//! - [`sweeps`]: when cycles free the space of vaults, and which jobs they have;
+//! - `index_warmup`: whether backups wait for that;
+//! - [`sweeps`]: when garbage collection runs, and which jobs it has;
 //! - [`copies`]: what vaults with several stores need;
 //! - `checks`: when the claims and the objects of stores are looked at;
 //! - `hosts`: where items were that jobs will not tell any more;
 //! - [`capabilities`]: what everybody has to know before the cluster begins with it;
-//! - `rooms`: how full stores are;
+//! - `capacity`: how full stores are;
 //! - `unfinished`: which disks restores in place have not finished;
-//! - `sightings`: which machines workers see;
+//! - `inventory`: which VMs workers see;
 //! - `rules`: which of them are protected by themselves;
-//! - `moments`: how the jobs of a group meet at one moment;
+//! - `group_barrier`: how the jobs of a group meet at one moment;
 //! - [`timing`]: how long it waits for workers;
 //! - `presence`: what the leader knows of workers and does not log.
+//!
+//! Before the log forgets a backup's job, the leader notes which worker made it. So a restore with `--all-of` finds the items of a lost host.
+//!
+//! The leader plans slot moves twice a second, and first grants neighbouring slots together. It counts `moved` refusals in memory, so a new
+//! leader knows none.
+//!
+//! A consistency group's job counts as one job, and has up to 64 VMs. Heartbeats divide a shared limit among workers by their demand.
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod capabilities;

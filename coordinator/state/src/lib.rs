@@ -1,11 +1,40 @@
 //! The state of the control plane, as a pure value. The log's entries are applied to it one after another. Coordinators
 //! that applied the same entries have the same state.
 //!
-//! [`State::apply`] uses no clock and no random numbers, and visits rows only in the order of their keys. Everything else that it needs is in the entry. It
-//! returns an answer. [`State::take_changes`] returns the changed rows, which are stored in one batch with the entry's index. A restart loads the rows.
+//! [`State::apply`] uses no clock and no random numbers, and visits rows only in the order of their keys. Everything else that it needs is
+//! in the entry. It
+//! returns an answer. [`State::take_changes`] returns the changed rows, which are stored in one batch with the entry's index. A restart
+//! loads the rows.
 //!
 //! Read `entry` and `command` for the requests, `rows` for the data, and `reply` for the answers. Then read `jobs` and
 //! `leases`, which make sure that nothing completes twice. `invariants` lists what is always true.
+//!
+//! # Log versions
+//!
+//! Entries and rows carry their log version (`form` in the code).
+//!
+//! | log version | first needed for |
+//! |---|---|
+//! | 5 | running VMs, rules, consistency groups |
+//! | 6 | garbage collection |
+//! | 7 | replication |
+//! | 8 | NBD exports, file-level restore |
+//! | 9 | console sign-ins |
+//! | 10 | the hosts of items whose jobs are forgotten |
+//! | 11 | points that a store lacks |
+//! | 12 | store conditions: faulty claims, versioning, expiry rules, suspected losses |
+//!
+//! The first store check raises the log to version 12, once all coordinators know it.
+//!
+//! # What the log keeps
+//!
+//! - Per slot: the owner, the owner's life (one run of its process), `owner_epoch` (the granting entry) and `since`. A registering worker
+//!   names the life that last used its databases, if they are unchanged.
+//! - Per garbage collection run: the writing sessions that were open when it began. Entries and sessions share their numbers, so the log
+//!   orders them without a clock.
+//! - Per replica: its `backlog`. A copy job reports which stores' keys it knew; the row stays if none had the newest.
+//! - Per attempt: a job log. It costs one more entry, usually some hundred bytes, and 30 bytes of memory.
+//! - After a recovery: the lost cluster's coordinators and workers, because its jobs name them. They count against no bound.
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod archive;

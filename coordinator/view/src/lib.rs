@@ -1,14 +1,15 @@
 //! What people and programs see of the state, and what their words mean.
 //!
 //! Everything here is pure: it takes the [state](crate::state) or its rows, what the leader knows about workers, and the time. So all ways
-//! to the cluster give the same answers: the services in `rpc`, notifications, and commands. This folder knows none of them.
+//! to the cluster give the same answers: the services in `rpc`, notifications, and commands. This crate knows none of them.
 //!
 //! - `status`: is everything protected, what runs, and which problems need a person;
 //! - `explain`: why a job, an item or a point is in its state;
-//! - `standing`: the state of each item;
+//! - `compliance`: the state of each item;
+//! - `verdict`: one verdict on each store, from all that jobs and checks report;
 //! - `convert`: rows of the state as messages;
-//! - `sweep`: how space is freed, as a message;
-//! - `machine`: machines, and rules that protect them, as messages;
+//! - `sweep`: garbage collection, as a message;
+//! - `machine`: VMs, and rules that protect them, as messages;
 //! - `policy`, `limits`: policies and limits as messages;
 //! - [`fields`], `resolve`: what people's words mean in the state;
 //! - `error`: errors in a request;
