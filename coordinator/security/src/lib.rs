@@ -8,7 +8,7 @@
 //! Everything here takes the time as a value (Unix seconds), and the log keeps all state. Whoever proposes a command
 //! draws the random numbers, and never whoever applies it.
 //!
-//! A vault's key is encrypted with a key that is derived from `cluster.key` and the vault's id.
+//! A cluster derives a vault's platform key from `cluster.key` and the vault's id.
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod authority;
