@@ -1,4 +1,4 @@
-//! Stores of a vault that lies in several places, as the log knows them. `places` changes them, `mains` says which ones backups write to, and `owed` has what
+//! Stores of a vault that lies in several places, as the log knows them. `store_membership` changes them, `store_roles` says which ones backups write to, and `backlog` has what
 //! each of them still lacks.
 //!
 //! A vault with one store has no row here: its place is [`VaultSpec::url`](super::command::VaultSpec::url). The first [`Command::AddStore`] makes the row.

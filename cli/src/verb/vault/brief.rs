@@ -4,7 +4,7 @@ use tresor_proto::v1;
 
 use super::cycle::{Action, Watched, failure};
 use super::filling::{Until, wait};
-use super::sweep::{is_interrupted, resolve, verify_due};
+use super::sweep::{is_interrupted, meant, verify_due};
 use crate::app::App;
 use crate::cluster::Cluster;
 use crate::error::CliError;

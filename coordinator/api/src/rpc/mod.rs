@@ -10,7 +10,7 @@
 //! - `agent`, `join`, `peer`: the calls of workers, new nodes and other coordinators;
 //! - `context`: what all handlers use;
 //! - `page`: lists in pages;
-//! - `looks`: what workers look at before an item is protected;
+//! - `host_probe`: what workers check before an item is protected;
 //! - `reflection`: lists the calls, for tools;
 //! - `lent`: keys of vaults that commands lend to the node of a home;
 //! - `refused`: the reason for a refusal, as a status;

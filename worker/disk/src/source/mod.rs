@@ -1,6 +1,6 @@
 //! Sources of disks: raw files, block devices, images of Hyper-V, and images of other formats through QEMU.
 //!
-//! Read [`DiskSource`], then `format` (what decides how an image is read) and `likeness` (when a person is asked for
+//! Read [`DiskSource`], then `format` (what decides how an image is read) and `format_hint` (when a person is asked for
 //! that). Then read `raw`, `hyperv` and `image`.
 
 mod above;

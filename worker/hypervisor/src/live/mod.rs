@@ -1,29 +1,32 @@
-//! Machines that run: their disks are read as they were at one moment, while the guest goes on.
+//! Backs up running VMs: their disks are read as they were at one moment, while the guest keeps running.
 //!
-//! The hypervisor begins a backup job for all disks of a machine. Whoever reads over the job's exports sees that moment, and QEMU copies what the guest overwrites
-//! to scratch files before. A dirty bitmap tells what changed since the last point.
+//! The hypervisor starts a backup job for all disks of a VM. Its NBD exports show that moment, because QEMU copies each block to a scratch file
+//! before the guest overwrites it. A dirty bitmap records what changed since the last point.
 //!
-//! What decides is pure and apart from what acts:
+//! The modules in the first group are pure.
 //!
 //! ```text
-//! domain       what the machine's definition says            xml          how that is read and written
-//! plan         each disk: its changes, or all of it, and why orders       what the hypervisor is told
-//! room         when a job must not begin, or has to end      claim        how consistent the point is
-//! leftovers    whose job a machine has                       name         how our jobs and bitmaps are named
-//! nodes        which bitmaps have a disk's changes
-//! past         what points of a machine that was off keep of changes
-//! trust        what is not believed of a bitmap              guard/steps  what is done in which order, whoever dies
+//! domain, xml       parse a VM's definition
+//! plan              chooses an incremental or a full read for each disk
+//! libvirt_xml       builds the requests to libvirt
+//! room              decides when a lack of scratch space prevents or ends a job
+//! consistency       says how consistent the point is
+//! leftovers, name   recognise and name our jobs and bitmaps
+//! nodes             finds the bitmaps that have a disk's changes
+//! past              keeps changes in the points of a VM that is off
+//! trust             adds the ranges for which a bitmap is not trusted
+//! guard/steps       orders freeze, start and thaw, whichever process dies
+//! definition, pull  plan a restored VM, and the streaming of its data
 //!
-//! hypervisor   the port                                      virsh        libvirt behind it
-//!                                                            bare         a QEMU without libvirt behind it
-//! look         what is known of a machine now                janitor      ends jobs that nobody guards
-//! bitmaps      adds and reads them                           traces       removes them
-//! attached     the files of a point                          saved        keeps restores away from saved machines
-//! job          one backup of one machine                     source       a disk over its export
-//! off          the same of one that is off                   discover     which machines there are
-//! guard        the process that looks after the guest        hooks        programs that speak to applications
-//! anew         a machine that is made of a point             definition   what it is then (pure)
-//! now          the same, started before its disks are there   pull       how their data come into them (pure)
+//! hypervisor        the port; virsh implements it for libvirt, and bare for QEMU alone
+//! look, discover    inspect one VM, and list all VMs
+//! bitmaps, traces   add and read bitmaps, and remove them
+//! job, off, source  back up a running VM or one that is off, and read a disk's export
+//! guard, janitor    supervise the guest in a separate process, and end unsupervised jobs
+//! hooks             run programs that quiesce applications
+//! attached, saved   the files of a point, and the check for saved memory
+//! define, losses    define a VM from a point, and warn of what its disks lack
+//! instant_restore   starts a VM before its disks are restored
 //! ```
 //! Begin with `job`.
 

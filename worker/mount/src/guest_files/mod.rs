@@ -6,7 +6,7 @@
 //! ```text
 //! served::disks ─► nbd::server ─► vm (QEMU: kernel, mount, tar, find) ─► port ─► wire, archive ─► unpack
 //! ```
-//! Journals are replayed, since the disks of a backup are those of a machine that lost its power. `places` puts the file systems where the machine has them, and `path`
+//! Journals are replayed, since the disks of a backup are those of a machine that lost its power. `mounts` puts the file systems where the machine has them, and `path`
 //! follows its links. What comes out of the image is foreign. `wire`, `archive` and `registry` parse it with bounds, and `unpack` writes beneath one folder only.
 
 mod archive;

@@ -7,7 +7,7 @@
 //! session of the worker that asked, and slot owners refuse that session when the lease is over. It returns the slot
 //! owners' answers with its leaves. It opens the vault with keys that it has already, because it answers for slots.
 //!
-//! Read `desk` (who may work here), `service`, `helper`, then `wire`.
+//! Read `permits` (who may work here), `service`, `helper`, then `wire`.
 
 mod helper;
 mod limited;

@@ -5,9 +5,9 @@
 //!                                     └─▸ remote ▸ (gRPC, mutual TLS) ▸ service ▸ owner (another worker)
 //! coordinators ▸ watch ▸ view ▸ keeper: takes grants ▸ drops ▸ holds ▸ rebuilds from the store
 //! ```
-//! The log says who answers for a slot, and numbers each grant (`map`). An answer is worth something only while its grant counts. A
+//! The log says who answers for a slot, and numbers each grant (`slot_map`). An answer is worth something only while its grant counts. A
 //! commit names the slots on which it relies, and the log refuses it if one of them was granted again. So an owner that is dead,
-//! cut off, paused or wrong costs duplicates or another question, but never data. Read `map`, `owner`, `keeper`, then `router`.
+//! cut off, paused or wrong costs duplicates or another question, but never data. Read `slot_map`, `owner`, `keeper`, then `router`.
 
 mod batch;
 mod checkpoints;

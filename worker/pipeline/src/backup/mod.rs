@@ -10,7 +10,7 @@
 //! `frames` and `packer`. `step` has the few types that a segment is on this way: a `Step` of its disk, with a
 //! `NewLeaf` of `Run`s if something in it is new.
 //!
-//! The rest is for special cases. `deferred` waits for chunks that other sessions are storing at the same time. `reask`
+//! The rest is for special cases. `deferred` waits for chunks that other sessions are storing at the same time. `revalidate`
 //! asks again when a share of the index got another owner meanwhile. `damage` knows what must not be relied on, and
 //! `undeclared` asks a person how a disk is to be read, and `unfinished` refuses half-restored disks. `attachments` keeps
 //! small files with a point. `level` chooses how hard to compress.

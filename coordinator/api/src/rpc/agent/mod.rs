@@ -7,7 +7,7 @@
 //! - `work`: a process registers, waits for work, and renews what it has;
 //! - `lease`: what a worker is told with a lease;
 //! - `reports`: the end of an attempt, and what was found;
-//! - `apart`: what it does apart: which processes go on, and who reads files there;
+//! - `detached`: its detached jobs: which processes go on, and who reads files there;
 //! - `contents`: what workers read of the log: points, and what a catalogue seals;
 //! - `machines`: which machines workers see, and how groups of them meet at one moment;
 //! - `watch`: what concerns all work of a process: the map of the index's slots and its vaults;
