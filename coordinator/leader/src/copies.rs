@@ -94,7 +94,7 @@ pub fn needs_person(store: &Store, presence: &Presence) -> bool {
     })
 }
 
-/// The newest check of a store that has ended within [`MEND`] and since the store counts, with its age in milliseconds.
+/// The newest check of a store that has ended within `MEND` and since the store counts, with its age in milliseconds.
 pub fn last_check(state: &State, vault: VaultId, number: u16, now: Time) -> Option<(&Job, i64)> {
     let since = state.stores().get(&vault)?.stores.get(&number)?.stands_since();
     let work = Work::Store {

@@ -1,4 +1,4 @@
-//! Decides which hosts of items to note before their jobs are forgotten. See [`crate::state::hosts`]. Pure.
+//! Decides which hosts of items to note before their jobs are forgotten. See `state::hosts`. Pure.
 
 use std::collections::BTreeMap;
 

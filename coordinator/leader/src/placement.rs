@@ -2,7 +2,7 @@
 //!
 //! Of the jobs that a worker may have, the first by: whether somebody waits for its data, as for those of a restore; priority; the vault that has the fewest
 //! running jobs; the item's policy that has the fewest; the longest wait; the number. So one vault with ten thousand waiting items does not keep others from
-//! their turn. Backups wait some seconds for the owners of the shared index, where those are about to come ([`index_warmup`](super::forming)).
+//! their turn. Backups wait some seconds for the owners of the shared index, where those are about to come (`index_warmup`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

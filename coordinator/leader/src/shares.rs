@@ -22,7 +22,7 @@
 //!
 //! The number of jobs that a worker reports decides only how much it wants. So a wrong number cannot make the sum larger.
 //!
-//! Leases rely on clocks with about the same speed, and [`MARGIN_MS`] covers the difference. A share moves within one
+//! Leases rely on clocks with about the same speed, and `MARGIN_MS` covers the difference. A share moves within one
 //! heartbeat of each worker, and these come at once when the log's jobs change.
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! Slots without an owner are granted at once. If a worker's process restarted, it gets its slots back with all their data. Slots of a dead,
 //! removed or missing worker go to those with the fewest. Slots of a running owner move only to make the numbers equal, after a worker joined
 //! or drains. Such a move costs a rebuild, and sessions that rely on the slot have to ask again. So these moves come in batches
-//! ([`BATCH_SLOTS`], [`BATCH_MS`]). They wait for a limited time ([`WAIT_MS`]) if a session was refused twice because of moved slots.
+//! (`BATCH_SLOTS`, `BATCH_MS`). They wait for a limited time (`WAIT_MS`) if a session was refused twice because of moved slots.
 //!
 //! A slot belongs to all vaults. A worker that does not reach a vault's store cannot keep its chunks, and everybody
 //! would store them again. So such a worker gets no slots while another one reaches all stores.

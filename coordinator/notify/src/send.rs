@@ -67,7 +67,7 @@ impl Letter {
     }
 }
 
-/// Sends it: what the other side answered. Ends within [`WHOLE_TIME`].
+/// Sends it: what the other side answered. Ends within `WHOLE_TIME`.
 pub async fn send(channel: &ChannelSpec, secret: &Secret, letter: &Letter) -> Result<String, NotTaken> {
     let sent = async {
         match &channel.target {

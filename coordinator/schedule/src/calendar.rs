@@ -124,12 +124,12 @@ impl Compiled {
         self.occurrences.zone()
     }
 
-    /// The first occurrence after `after`, itself excluded: without jitter and windows. See [`Occurrences::next_after`].
+    /// The first occurrence after `after`, itself excluded: without jitter and windows. See `Occurrences::next_after`.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         self.occurrences.next_after(after)
     }
 
-    /// The newest occurrence that is `at` or earlier. See [`Occurrences::newest_at`].
+    /// The newest occurrence that is `at` or earlier. See `Occurrences::newest_at`.
     pub fn newest_at(&self, at: Timestamp) -> Option<Timestamp> {
         self.occurrences.newest_at(at)
     }

@@ -53,7 +53,7 @@ pub enum Schedule {
     },
     /// In every hour, at these minutes of it.
     Hourly(BTreeSet<u8>),
-    /// Each time this much time has passed, counted from the anchor: whole seconds, from [`EVERY_MIN`] to [`EVERY_MAX`].
+    /// Each time this much time has passed, counted from the anchor: whole seconds, from `EVERY_MIN` to `EVERY_MAX`.
     Every(Duration),
     Cron(CronLine),
 }

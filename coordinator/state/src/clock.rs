@@ -6,7 +6,7 @@
 //!
 //! **Why this removes nothing.** Expiry depends on the clock. The clock may go back wrongly, if the present command's
 //! clock is the wrong one. Then everything seems younger than it is, and stays. From that entry on nothing expires
-//! until another command has found the same time ([`crate::process::clock`]). A point gets another date only if its own
+//! until another command has found the same time (`process::clock`). A point gets another date only if its own
 //! manifest says that it was made before now. So if the clock goes forward again, everything is as before.
 //!
 //! **Nothing depends on its order.** Leases, sessions and jobs have numbers of the log. Some rows have times from the wrong clock.

@@ -289,7 +289,7 @@ pub fn item_of(state: &State, job: &Job) -> Option<ItemId> {
     }
 }
 
-/// As [`zone_of`], of what a job is about. Machines of one job are under one policy.
+/// As `zone_of`, of what a job is about. Machines of one job are under one policy.
 pub fn zone_of_job(state: &State, job: &Job) -> String {
     let several = job.spec.work.items().first().copied();
     zone_of(state, item_of(state, job).or(several))

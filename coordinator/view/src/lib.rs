@@ -1,6 +1,6 @@
 //! What people and programs see of the state, and what their words mean.
 //!
-//! Everything here is pure: it takes the [state](crate::state) or its rows, what the leader knows about workers, and the time. So all ways
+//! Everything here is pure: it takes the [state] or its rows, what the leader knows about workers, and the time. So all ways
 //! to the cluster give the same answers: the services in `rpc`, notifications, and commands. This crate knows none of them.
 //!
 //! - `status`: is everything protected, what runs, and which problems need a person;

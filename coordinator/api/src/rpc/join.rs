@@ -13,7 +13,7 @@
 //!    certificate that each worker has used ([`crate::state::certificates`]). So this holds whoever leads, and after all coordinators were off.
 //! 3. The new certificate is for the key that signed the request. Whoever repeats a request that they saw gets a certificate without its key.
 //!
-//! A coordinator has the authority, and renews its own certificate ([`crate::process`]). An expired one allows nothing.
+//! A coordinator has the authority, and renews its own certificate (`process`). An expired one allows nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

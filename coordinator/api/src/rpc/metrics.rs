@@ -174,7 +174,7 @@ impl Metrics {
         }
     }
 
-    /// Shows items by themselves, too: at most [`fleet::ITEM_SERIES_MAX`].
+    /// Shows items by themselves, too: at most `fleet::ITEM_SERIES_MAX`.
     #[must_use]
     pub fn with_items(mut self, shows_items: bool) -> Self {
         self.shows_items = shows_items;

@@ -23,7 +23,7 @@
 //! **A home** has only its own clock, and mostly rests. Each command is a new leader, and a sleeping machine stops its monotonic
 //! clock. So the stamps follow the wall clock whenever it is later. They go back with it if the log shows that an earlier clock
 //! was ahead ([`State::clock_was_ahead`](crate::state::State::clock_was_ahead)). So a point has the date that a person would give
-//! it. Expiry believes a long step only when another command has found the same time ([`crate::process::clock`]).
+//! it. Expiry believes a long step only when another command has found the same time (`process::clock`).
 
 use std::time::Duration;
 

@@ -476,7 +476,7 @@ impl<T: Tables> Driver<T> {
     }
 
     /// Whether the clock of a cluster that was off is believed by now ([`super::clock`] has the argument). That of a home has rules of its own
-    /// ([`crate::process::clock`]).
+    /// (`process::clock`).
     fn believes_its_clock(&mut self, now: Now) -> bool {
         let shared = self.core.machine().shared();
         let state = read(&shared);

@@ -25,7 +25,7 @@ pub enum SnapshotError {
 /// Sends a snapshot that Raft's `message` announces. Returns when the other side has checked it on its disk, or does not want it.
 ///
 /// # Errors
-/// [`SnapshotError`]; Raft is told, and makes another one later.
+/// `SnapshotError`; Raft is told, and makes another one later.
 pub async fn send<V: View>(channel: Channel, message: Vec<u8>, mut outgoing: Outgoing<V>) -> Result<(), SnapshotError> {
     let (pieces, stream) = mpsc::channel(AHEAD);
     // Reading waits for the disk, so it runs on its own thread. The thread ends with the stream.

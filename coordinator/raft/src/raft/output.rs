@@ -9,7 +9,7 @@ use super::policy::Peer;
 use crate::store;
 use crate::store::{Membership, Position, StoreError};
 
-/// Something asked of a core, until its outcome is in an [`Output`]. Never used twice by one core.
+/// Something asked of a core, until its outcome is in an `Output`. Never used twice by one core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 

@@ -1,6 +1,6 @@
 //! Deletes in one store what a list of packs lets go. Cycles do so in the main store, and copy jobs in the others.
 //!
-//! ◆ Call [`lead_on`] before anything else: hints into packs that go must lead on.
+//! ◆ Call `lead_on` before anything else: hints into packs that go must lead on.
 
 use std::collections::{BTreeMap, BTreeSet};
 

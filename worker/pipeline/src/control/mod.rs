@@ -1,6 +1,6 @@
 //! The port that decides which session may write, and when a recovery point counts.
 //!
-//! The pipelines ask only this port. Its implementation uses a lease and the coordinator's log ([`crate::agent`]).
+//! The pipelines ask only this port. Its implementation uses a lease and the coordinator's log (`agent`).
 
 pub mod catalogue;
 pub mod lists;
