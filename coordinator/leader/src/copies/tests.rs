@@ -12,7 +12,7 @@ use crate::state::command::{
     CommittedPoint, Copied, FIRST_STORE, Freed, ListSaid, Outcome, PartPut, Placed, StoreSpec, SweepPart, SweepSpec,
     Swept, VaultClaim, VaultOrigin, VaultSpec, WorkerFacts,
 };
-use crate::testing::{Acts as _, LIFE, MAIN, Story, item_id, verify_results};
+use crate::testing::{Acts as _, LIFE, MAIN, Story, examined, item_id};
 
 const FOLLOWER: u16 = 1;
 

@@ -7,7 +7,7 @@
 //! them anew.
 
 use super::samples::KINDS;
-use super::story::{conditions, copies, detached, hosts, left_out, machines, sequel, sign_ins, story, sweeps};
+use super::story::{apart, conditions, copies, hosts, left_out, machines, sequel, story, sweeps, visits};
 use super::*;
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

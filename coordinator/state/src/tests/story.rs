@@ -9,7 +9,7 @@ mod sign_ins;
 
 pub(super) use conditions::conditions;
 pub(super) use copies::copies;
-pub(super) use detached::detached;
+pub(super) use detached::apart;
 pub(super) use hosts::hosts;
 pub(super) use left_out::left_out;
 pub(super) use sign_ins::visits;

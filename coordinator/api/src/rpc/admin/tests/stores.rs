@@ -9,7 +9,7 @@ use crate::state::command::{
     Command, CommittedPoint, Completion, Copied, Lifecycle, Outcome, PartPut, Placed, StoreChange, StoreFinding,
     StoreTask, Work,
 };
-use crate::testing::verify_results;
+use crate::testing::examined;
 
 /// As `call`, while a worker finds these points harmed in each store that the call has checked.
 macro_rules! checked {
