@@ -597,7 +597,6 @@ pub trait Coordinator: Send + Sync + 'static {
     async fn register(&self, life: Life, facts: &Facts) -> Result<Registered, CallError>;
 
     /// Waits at most `wait` for work. Dropped half way, a lease may have been given that nobody heard of: it runs out.
-    ///
     /// `files` says whether this worker can do file-level restores.
     async fn next_lease(&self, life: Life, free: u32, wait: Duration, files: bool) -> Result<Option<Offer>, CallError>;
 
