@@ -24,13 +24,21 @@ pub(super) struct Disks {
 /// The name under which the worker's own folder is shown; stores have their URLs.
 const FOLDER: &str = "worker";
 
+/// In a debug build that a test started, a file system with this much free space counts as empty.
+/// Otherwise a test machine whose disk is 90 % full would get warnings and garbage collection that no test asked for.
+const AMPLE_IN_TESTS: u64 = 4 << 30;
+
 fn room(path: &Path) -> Option<Room> {
     let seen = rustix::fs::statvfs(path).ok()?;
-    Some(Room {
-        // Space that a user without root's rights may use.
-        free: seen.f_bavail.saturating_mul(seen.f_frsize),
-        size: seen.f_blocks.saturating_mul(seen.f_frsize),
-    })
+    // Space that a user without root's rights may use.
+    let free = seen.f_bavail.saturating_mul(seen.f_frsize);
+    let is_test = cfg!(debug_assertions) && std::env::var_os("NEXTEST_TEST_NAME").is_some();
+    let size = if is_test && free >= AMPLE_IN_TESTS {
+        free
+    } else {
+        seen.f_blocks.saturating_mul(seen.f_frsize)
+    };
+    Some(Room { free, size })
 }
 
 /// How full a store is now, if it is a folder. This may wait for the disk.
