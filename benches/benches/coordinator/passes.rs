@@ -11,6 +11,7 @@ use tresor_coordinator::state::command::{
     VaultClaim, VaultOrigin, VaultSpec, Work, WorkerFacts, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Entry, Time};
+use tresor_coordinator::state::work::BackupJob;
 use tresor_coordinator::state::{Reply, State};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{ItemId, JobId, MemberId, PointId, PolicyId, VaultId, WorkerId};
@@ -70,7 +71,7 @@ pub(crate) fn item_spec(name: &str, vault: VaultId, policy: Option<PolicyId>, ho
 pub(crate) fn backup_of(item: ItemId, vault: VaultId, now: Time, occurrence: Option<Time>) -> Command {
     Command::Enqueue(JobSpec {
         vault,
-        work: Work::Backup { item, keep_until: None },
+        work: Work::Backup(BackupJob { item, keep_until: None }),
         priority: 0,
         not_before: now,
         occurrence,

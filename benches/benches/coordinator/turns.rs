@@ -5,6 +5,7 @@ use std::hint::black_box;
 use tresor_coordinator::state::command::{
     Command, CommittedPoint, Copied, FIRST_STORE, JobSpec, Outcome, PartPut, Placed, StoreSpec, StoreTask, Work,
 };
+use tresor_coordinator::state::work::StoreJob;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
@@ -30,10 +31,10 @@ fn second_store(world: &mut World, vault: VaultId) -> u16 {
     let done = world.index;
     let job = JobId(world.makes(Command::Enqueue(JobSpec {
         vault,
-        work: Work::Store {
+        work: Work::Store(StoreJob {
             store,
             task: StoreTask::Copy,
-        },
+        }),
         priority: 0,
         not_before: world.now,
         occurrence: None,

@@ -14,6 +14,7 @@ use crate::state::State;
 use crate::state::command::{Command, JobSpec, StoreTask, Work};
 use crate::state::entry::Time;
 use crate::state::rows::VaultState;
+use crate::state::work::{StoreJob, VerifyJob};
 
 const HOUR: i64 = 3600 * 1000;
 const DAY: i64 = 24 * HOUR;
@@ -91,9 +92,11 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
             state.vaults().get(&vault).filter(|_| has_key)?.added,
         ),
     };
-    let of_vault = |point, level: Level| Work::Verify {
-        point,
-        level: level.word().to_owned(),
+    let of_vault = |point, level: Level| {
+        Work::Verify(VerifyJob {
+            point,
+            level: level.word().to_owned(),
+        })
     };
     let suspicion = state
         .condition(vault, number)
@@ -116,10 +119,10 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
         () => Level::Names,
     };
     Some(match several {
-        Some(_) => Work::Store {
+        Some(_) => Work::Store(StoreJob {
             store: number,
             task: StoreTask::Verify(level),
-        },
+        }),
         None => of_vault(None, level),
     })
 }

@@ -18,6 +18,7 @@ use crate::state::command::{Command, Fault, JobSpec, StoreChange, StoreTask, Wor
 use crate::state::entry::Time;
 use crate::state::rows::{Job, JobState, VaultState};
 use crate::state::stores::{Standing, Store, Stores};
+use crate::state::work::StoreJob;
 
 const MINUTE: i64 = 60 * 1000;
 const HOUR: i64 = 60 * MINUTE;
@@ -97,10 +98,10 @@ pub fn needs_person(store: &Store, presence: &Presence) -> bool {
 /// The newest check of a store that has ended within `MEND` and since the store counts, with its age in milliseconds.
 pub fn last_check(state: &State, vault: VaultId, number: u16, now: Time) -> Option<(&Job, i64)> {
     let since = state.stores().get(&vault)?.stores.get(&number)?.stands_since();
-    let work = Work::Store {
+    let work = Work::Store(StoreJob {
         store: number,
         task: StoreTask::Check,
-    };
+    });
     let ended = state.ended_since(now.plus(-MEND)).filter(|(_, id)| id.0 > since);
     let ended = ended.filter_map(|(at, id)| Some((state.jobs().get(&id)?, now.since(at))));
     ended
@@ -224,10 +225,10 @@ impl Look<'_> {
             return None;
         }
         // ◆ The new store may have lost something since it was filled.
-        let work = Work::Store {
+        let work = Work::Store(StoreJob {
             store: number,
             task: StoreTask::Check,
-        };
+        });
         match last_check(self.state, self.vault, number, self.now) {
             Some((job, _)) if job.findings > 0 => Some(Command::DoubtStore {
                 vault: self.vault,
@@ -265,7 +266,7 @@ impl Look<'_> {
             Some(_) => self.now,
             None => self.after_failure(store),
         };
-        let work = Work::Store { store: number, task };
+        let work = Work::Store(StoreJob { store: number, task });
         Some(Command::Enqueue(JobSpec {
             not_before,
             ..JobSpec::at_once(self.vault, work, self.now)
@@ -275,7 +276,7 @@ impl Look<'_> {
     /// The job that proves what a store has. Backups and copies go first.
     fn reading(self, number: u16, store: &Store) -> Option<Command> {
         let task = self.proof(number, store)?;
-        let work = Work::Store { store: number, task };
+        let work = Work::Store(StoreJob { store: number, task });
         let can_begin = !work.reach().needs_key() || !self.presence.lacks_key(self.state, self.vault);
         can_begin.then_some(Command::Enqueue(JobSpec {
             priority: -1,

@@ -6,6 +6,7 @@ use super::presence::Presence;
 use crate::state::State;
 use crate::state::command::Work;
 use crate::state::rows::JobState;
+use crate::state::work::InstantRestoreJob;
 
 /// How the job of a process stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +36,7 @@ pub fn standing(state: &State, job: JobId, point: PointId) -> Standing {
 pub fn who_ends(state: &State, presence: &Presence, job: JobId, now_ms: u64) -> Option<WorkerId> {
     let row = state.jobs().get(&job)?;
     let waits = matches!(row.state, JobState::Queued { .. }) && row.cancel_requested;
-    let Work::StartMachine { host, .. } = &row.spec.work else {
+    let Work::StartMachine(InstantRestoreJob { host, .. }) = &row.spec.work else {
         return None;
     };
     let worker = state.worker_named(host)?;

@@ -13,6 +13,7 @@ use crate::state::command::{Command, JobSpec, MachineAt, Work};
 use crate::state::entry::Time;
 use crate::state::groups::TOGETHER_MAX;
 use crate::state::rows::{Item, Policy, VaultState};
+use crate::state::work::{BackupJob, GroupBackupJob};
 use crate::state::{State, UNDO_MS};
 
 /// Jobs that one pass queues at most: more wait for the next pass, a second later, and the log is not flooded.
@@ -88,7 +89,7 @@ pub fn due_backups(state: &State, plans: &Plans, now: Time) -> Vec<Command> {
             Command::Enqueue(JobSpec {
                 priority,
                 occurrence: Some(occurrence),
-                ..JobSpec::at_once(vault, Work::Backup { item, keep_until: None }, now)
+                ..JobSpec::at_once(vault, Work::Backup(BackupJob { item, keep_until: None }), now)
             })
         })
         .collect()
@@ -186,18 +187,18 @@ fn together(
         let count = u32::try_from(jobs.len()).unwrap_or(u32::MAX);
         commands.extend(jobs.into_iter().map(|(vault, items)| {
             let moment = moment_of(policy, occurrence, now);
-            let work = Work::Together {
+            let work = Work::Together(GroupBackupJob {
                 items,
                 moment,
                 jobs: count,
                 made: Vec::new(),
-            };
+            });
             enqueue(vault, work, occurrence)
         }));
     }
     commands.extend(alone.into_iter().map(|(occurrence, item, vault)| {
         let keep_until = None;
-        enqueue(vault, Work::Backup { item, keep_until }, occurrence)
+        enqueue(vault, Work::Backup(BackupJob { item, keep_until }), occurrence)
     }));
     commands
 }

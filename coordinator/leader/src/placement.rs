@@ -21,6 +21,7 @@ use crate::state::entry::Time;
 use crate::state::queue::{Kind, Place};
 use crate::state::rows::{Job, JobState, VaultState, Worker};
 use crate::state::stores::Stores;
+use crate::state::work::StoreJob;
 use crate::state::{APART_MAX, State};
 
 /// How many jobs run in one vault at a time: its store gets no more at once, whatever the number of workers.
@@ -156,7 +157,7 @@ fn window_is_open(state: &State, plans: &Plans, job: &Job, now: Time) -> bool {
 /// Since when a job waits that could have begun: since its time came, or the windows of its policy opened if that was later. None where it does not wait,
 /// or may not begin now. Upkeep of stores is meant to wait while there are backups.
 pub fn kept_waiting_since(state: &State, plans: &Plans, job: &Job, now: Time) -> Option<Time> {
-    if matches!(job.spec.work, Work::Sweep { .. } | Work::Store { .. }) {
+    if matches!(job.spec.work, Work::Sweep(_) | Work::Store(_)) {
         return None;
     }
     let JobState::Queued { not_before } = job.state else {
@@ -209,10 +210,10 @@ fn unreached_for(state: &State, worker: &Worker, job: &Job) -> Option<Unfit> {
 /// The stores from which a job copies to another one; none if it is no such job.
 fn sources<'s>(row: &'s Stores, job: &Job) -> impl Iterator<Item = &'s str> {
     let to = match job.spec.work {
-        Work::Store {
+        Work::Store(StoreJob {
             store,
             task: StoreTask::Copy,
-        } => Some(store),
+        }) => Some(store),
         _ => None,
     };
     let others = row
@@ -225,7 +226,7 @@ fn sources<'s>(row: &'s Stores, job: &Job) -> impl Iterator<Item = &'s str> {
 /// How far a worker is from what a job sees to; less is better. Whoever reaches both sides of a copy needs nobody else. Whoever is in the region of a store hears its
 /// answers sooner.
 fn distance(state: &State, worker: &Worker, job: &Job) -> (bool, bool) {
-    let (row, Work::Store { store, .. }) = (state.stores().get(&job.spec.vault), &job.spec.work) else {
+    let (row, Work::Store(StoreJob { store, .. })) = (state.stores().get(&job.spec.vault), &job.spec.work) else {
         return (false, false);
     };
     let needs_relay = row.is_some_and(|row| unreached_all(worker, sources(row, job)).is_some());
@@ -281,10 +282,10 @@ pub fn unreached(state: &State, worker: &Worker, item: &ItemSpec) -> Option<Unfi
 fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> Option<Unfit> {
     if matches!(
         job.spec.work,
-        Work::Store {
+        Work::Store(StoreJob {
             task: StoreTask::Check,
             ..
-        }
+        })
     ) && presence.without_checks.contains(&id)
     {
         return Some(Unfit::Old);

@@ -24,14 +24,14 @@ pub(super) fn are_relayed<'u>(state: &State, urls: impl IntoIterator<Item = &'u 
 
 /// Whether a worker may be asked for objects of a job that sees to a store.
 pub fn may_relay(state: &State, worker: &Worker, job: &Job) -> bool {
-    let is_of_store = matches!(job.spec.work, Work::Store { .. });
+    let is_of_store = matches!(job.spec.work, Work::Store(_));
     let row = state.stores().get(&job.spec.vault).filter(|_| is_of_store);
     row.is_some_and(|row| row.stores.values().any(|store| can_relay(worker, &store.url)))
 }
 
 /// The stores of a job's vault that its worker does not reach, by number, and who passes on what they have. The idlest worker comes first.
 pub fn relays(state: &State, presence: &Presence, of: WorkerId, job: &Job, now_ms: u64) -> Vec<(u16, Vec<WorkerId>)> {
-    let is_of_store = matches!(job.spec.work, Work::Store { .. });
+    let is_of_store = matches!(job.spec.work, Work::Store(_));
     let row = state.stores().get(&job.spec.vault).filter(|_| is_of_store);
     let (Some(worker), Some(row)) = (state.workers().get(&of), row) else {
         return Vec::new();

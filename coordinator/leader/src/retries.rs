@@ -8,6 +8,7 @@ use crate::state::State;
 use crate::state::command::{StoreTask, Work};
 use crate::state::entry::Time;
 use crate::state::rows::Job;
+use crate::state::work::StoreJob;
 
 /// The most attempts that count of a job that is done apart: fewer than end one after failures that may pass.
 const APART_ATTEMPTS: u32 = 3;
@@ -31,30 +32,30 @@ fn attempts(job: &Job, kind: failure::Kind) -> u32 {
 pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Option<Time> {
     let row = state.jobs().get(&job)?;
     // The node gives the next revision of a vault's keys to one attempt, and forgets it. Whoever made it hears of the failure.
-    if matches!(row.spec.work, Work::Keys { .. }) {
+    if matches!(row.spec.work, Work::Keys(_)) {
         return None;
     }
     // Somebody waits for a check, and asks again. A cycle in a full store has deleted what it can, and has to end before another one can find more.
     let is_check = matches!(
         row.spec.work,
-        Work::Store {
+        Work::Store(StoreJob {
             task: StoreTask::Check,
             ..
-        }
+        })
     ) && kind != failure::Kind::Lost;
-    if is_check || matches!(row.spec.work, Work::Sweep { .. }) && kind == failure::Kind::Full {
+    if is_check || matches!(row.spec.work, Work::Sweep(_)) && kind == failure::Kind::Full {
         return None;
     }
     let made = match row.spec.work {
         // A store is filled, or emptied, for as long as that takes.
         // A full one gets a new job, as soon as a list lets something go.
-        Work::Store {
+        Work::Store(StoreJob {
             task: StoreTask::Copy, ..
-        } if kind == failure::Kind::Full => return None,
-        Work::Store {
+        }) if kind == failure::Kind::Full => return None,
+        Work::Store(StoreJob {
             task: StoreTask::Copy | StoreTask::Empty,
             ..
-        } => 1,
+        }) => 1,
         _ => attempts(row, kind),
     };
     schedule::retry_at(made, now.timestamp(), kind, &job.0.to_be_bytes()).map(|retry| retry.at.into())

@@ -24,6 +24,7 @@ use crate::state::command::{Command, JobSpec, SweepKind, SweepPart, SweepSpec, W
 use crate::state::entry::Time;
 use crate::state::rows::{FailedAt, VaultState};
 use crate::state::sweeps::{Cycle, Sweep};
+use crate::state::work::SweepJob;
 
 const HOUR: i64 = 3600 * 1000;
 const DAY: i64 = 24 * HOUR;
@@ -158,7 +159,7 @@ fn go_on(
         Command::Enqueue(JobSpec {
             priority: priority(&cycle.spec),
             not_before,
-            ..JobSpec::at_once(vault, Work::Sweep { begin, part }, now)
+            ..JobSpec::at_once(vault, Work::Sweep(SweepJob { begin, part }), now)
         })
     };
     parts.into_iter().map(queue).collect()

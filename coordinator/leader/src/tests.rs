@@ -16,6 +16,7 @@ use crate::state::command::{
 use crate::state::entry::{Actor, Entry, Time};
 use crate::state::reply::Reply;
 use crate::state::table::looks;
+use crate::state::work::BackupJob;
 
 mod hosts;
 mod machines;
@@ -205,7 +206,7 @@ impl World {
         let not_before = self.now;
         JobId(self.done(Command::Enqueue(JobSpec {
             vault,
-            work: Work::Backup { item, keep_until: None },
+            work: Work::Backup(BackupJob { item, keep_until: None }),
             priority,
             not_before,
             occurrence: None,

@@ -16,9 +16,9 @@ use crate::state::channels::{
     Cause, Channel, ChannelSpec, DigestSpec, MESSAGES_MAX, Message, NOTES_MAX, Note, SENTENCE_MAX, Telling, Thing,
     Told, ToldOf,
 };
-use crate::state::command::Work;
 use crate::state::entry::Time;
 use crate::state::rows::{FailedAt, Item, JobState, Vault};
+use crate::state::work::Notice;
 use crate::state::{BATCH_MAX, State};
 use crate::store::ENTRY_BYTES_MAX;
 use crate::view::compliance::{Board, ItemState, count};
@@ -272,23 +272,10 @@ fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, Found)) {
         let Some(job) = state.jobs().get(&id).filter(|job| job.state == JobState::Failed) else {
             continue;
         };
-        let (kind, counted) = match job.spec.work {
-            Work::Restore { .. } | Work::RestoreMachine { .. } | Work::StartMachine { .. } => {
-                ("restore", RESTORES_FAILED)
-            }
-            Work::Verify { .. } => ("verify", VERIFIES_FAILED),
-            Work::Backup { .. }
-            | Work::Together { .. }
-            | Work::Catalogue
-            | Work::Claim
-            | Work::Keys { .. }
-            | Work::Delete
-            // Somebody waits for them.
-            | Work::Serve { .. }
-            | Work::Files { .. }
-            // The leader begins another cycle or copy, and says when they fail for days.
-            | Work::Sweep { .. }
-            | Work::Store { .. } => continue,
+        let (kind, counted) = match job.spec.work.profile().notice {
+            Some(Notice::RestoreFailed) => ("restore", RESTORES_FAILED),
+            Some(Notice::VerifyFailed) => ("verify", VERIFIES_FAILED),
+            None => continue,
         };
         // Nobody waits for news about a vault that no longer exists.
         let Some(vault) = state.vaults().get(&job.spec.vault) else {

@@ -9,6 +9,7 @@ use crate::lead::presence::Presence;
 use crate::state::channels::{Cause, ChannelSpec, DigestSpec, Message, SendOutcome, Target, Telling, ToldOf};
 use crate::state::command::{Command, Failure, Fault, JobSpec, PolicySpec, RestoreTarget, StoreFinding, Work};
 use crate::state::entry::Time;
+use crate::state::work::{RestoreJob, VerifyJob};
 use crate::testing::{Acts, LIFE, MAIN, START, Story, at};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{ItemId, JobId, PointId, PolicyId, VaultId};
@@ -80,14 +81,14 @@ fn protected(story: &mut Story, name: &str) -> ItemId {
 }
 
 fn verify() -> Work {
-    Work::Verify {
+    Work::Verify(VerifyJob {
         point: None,
         level: String::from("checks"),
-    }
+    })
 }
 
 fn restore(point: PointId) -> Work {
-    Work::Restore {
+    Work::Restore(RestoreJob {
         point,
         host: String::from("w1"),
         target: RestoreTarget {
@@ -97,7 +98,7 @@ fn restore(point: PointId) -> Work {
             overwrite: false,
             in_place: false,
         },
-    }
+    })
 }
 
 fn queues(story: &mut Story, vault: VaultId, work: Work) -> JobId {

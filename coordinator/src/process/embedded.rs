@@ -62,7 +62,7 @@ pub async fn end_leftovers(handle: &Handle, awaited: &BTreeSet<JobId>) -> Result
                 || job.spec.work.is_apart()
                 || matches!(
                     job.spec.work,
-                    Work::Verify { .. } | Work::Keys { .. } | Work::Sweep { .. } | Work::Store { .. }
+                    Work::Verify(_) | Work::Keys(_) | Work::Sweep(_) | Work::Store(_)
                 );
             is_left.then(|| (id, job.running().map(|attempt| attempt.epoch)))
         });

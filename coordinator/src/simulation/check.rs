@@ -8,6 +8,7 @@ use super::member::{SLOTS, Seen, SlotView};
 use crate::state::State;
 use crate::state::command::Work;
 use crate::state::rows::{JobState, Slot};
+use crate::state::work::BackupJob;
 use tresor_testkit::random::Random;
 
 /// What the outside knows: workers' own deeds, and everything that was acknowledged.
@@ -184,7 +185,7 @@ impl Ledger {
         }
         let mut occurrences = BTreeSet::new();
         for (id, job) in state.jobs().iter() {
-            if let (Work::Backup { item, .. }, Some(due)) = (&job.spec.work, job.spec.occurrence)
+            if let (Work::Backup(BackupJob { item, .. }), Some(due)) = (&job.spec.work, job.spec.occurrence)
                 && !occurrences.insert((*item, due))
             {
                 return Err(format!("job {id} is the second for one occurrence of item {item}"));

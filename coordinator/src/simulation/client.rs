@@ -14,6 +14,7 @@ use crate::state::command::{
 };
 use crate::state::entry::{Actor, Time};
 use crate::state::reply;
+use crate::state::work::BackupJob;
 
 pub(super) const VAULT: VaultId = VaultId([1; 16]);
 const POLICY: PolicyId = PolicyId([2; 16]);
@@ -199,7 +200,7 @@ impl Client {
                 let item = ItemId([10 + u8::try_from(around.random.below(ITEMS.into())).unwrap(); 16]);
                 self.change(Command::Enqueue(JobSpec {
                     vault: VAULT,
-                    work: Work::Backup { item, keep_until: None },
+                    work: Work::Backup(BackupJob { item, keep_until: None }),
                     priority: 1,
                     not_before: Time(START),
                     occurrence: None,

@@ -346,7 +346,7 @@ impl Worker {
             return;
         };
         let outcome = match &running.job.spec.work {
-            Work::Backup { .. } if around.faults_on && around.random.one_in(10) => {
+            Work::Backup(_) if around.faults_on && around.random.one_in(10) => {
                 let call = Call::Fail {
                     worker,
                     job: id,
@@ -364,7 +364,7 @@ impl Worker {
                     around,
                 );
             }
-            Work::Backup { .. } => {
+            Work::Backup(_) => {
                 let point = PointId(std::array::from_fn(|_| u8::try_from(around.random.below(256)).unwrap()));
                 ledger.stored(point, id, epoch);
                 ledger.rests_on(point, &running.rests_on);
@@ -418,7 +418,7 @@ impl Worker {
         let Some(running) = self.running.get_mut(&id).filter(|running| running.epoch == epoch) else {
             return;
         };
-        if !matches!(running.job.spec.work, Work::Backup { .. }) || view.version < running.slot_map {
+        if !matches!(running.job.spec.work, Work::Backup(_)) || view.version < running.slot_map {
             return;
         }
         let first = running.rests_on.is_empty();

@@ -8,7 +8,7 @@
 
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
-use super::command::{Command, StoreChange, StoreFinding, StoreTask, SweepKind, Work};
+use super::command::{Command, StoreChange, StoreFinding, SweepKind};
 use super::entry::{Actor, Entry};
 use super::limits::LimitSubject;
 use super::reply::Reply;
@@ -76,12 +76,12 @@ impl Described {
     }
 }
 
-fn item_name(state: &State, id: ItemId) -> String {
+pub(super) fn item_name(state: &State, id: ItemId) -> String {
     let name = state.items.get(&id).map(|item| item.spec.name.clone());
     format!("item {}", name.unwrap_or_else(|| id.to_string()))
 }
 
-fn point_name(state: &State, id: PointId) -> String {
+pub(super) fn point_name(state: &State, id: PointId) -> String {
     match state.points.get(&id) {
         Some(point) => format!("point {id} of {}", item_name(state, point.item)),
         None => format!("point {id}"),
@@ -94,12 +94,12 @@ pub(super) fn points_names(state: &State, points: &[PointId]) -> String {
     format!("{}: {}", points.len(), names.collect::<Vec<_>>().join(", "))
 }
 
-fn vault_name(state: &State, id: VaultId) -> String {
+pub(super) fn vault_name(state: &State, id: VaultId) -> String {
     let name = state.vaults.get(&id).map(|vault| vault.spec.name.clone());
     format!("vault {}", name.unwrap_or_else(|| id.to_string()))
 }
 
-fn store_name(state: &State, vault: VaultId, number: u16) -> String {
+pub(super) fn store_name(state: &State, vault: VaultId, number: u16) -> String {
     let store = state.stores.get(&vault).and_then(|row| row.stores.get(&number));
     let url = store.map_or_else(|| number.to_string(), |store| store.url.clone());
     format!("store {url} of {}", vault_name(state, vault))
@@ -157,45 +157,7 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
             "adopt points",
             format!("{} in {}", points.len(), vault_name(state, *vault)),
         ),
-        Command::Enqueue(spec) => match &spec.work {
-            Work::Backup { item, .. } => ("start backup", item_name(state, *item)),
-            Work::Restore { point, host, target }
-            | Work::RestoreMachine {
-                point, host, target, ..
-            }
-            | Work::StartMachine {
-                point, host, target, ..
-            } => (
-                "start restore",
-                format!("{} to {host}:{}", point_name(state, *point), target.path),
-            ),
-            Work::Together { items, .. } => {
-                let names: Vec<String> = items.iter().map(|item| item_name(state, *item)).collect();
-                ("start backup", names.join(", "))
-            }
-            Work::Verify { point, level } => {
-                let what = point.map_or_else(|| vault_name(state, spec.vault), |point| point_name(state, point));
-                ("start verify", format!("{what}, {level}"))
-            }
-            Work::Claim => ("claim vault", vault_name(state, spec.vault)),
-            Work::Catalogue => ("start catalogue", vault_name(state, spec.vault)),
-            Work::Delete => ("delete data", vault_name(state, spec.vault)),
-            Work::Keys { what, .. } => ("change keys", format!("{}: {what}", vault_name(state, spec.vault))),
-            Work::Sweep { begin, part } => {
-                let what = format!("{}, {} of cycle {begin}", vault_name(state, spec.vault), part.word());
-                ("free space", what)
-            }
-            Work::Store { store, task } => {
-                let action = match task {
-                    StoreTask::Copy => "copy to store",
-                    StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => "verify store",
-                    StoreTask::Empty => "delete data of store",
-                };
-                (action, store_name(state, spec.vault, *store))
-            }
-            Work::Serve { point, host, .. } => ("serve point", format!("{} on {host}", point_name(state, *point))),
-            Work::Files { point, host } => ("open files", format!("{} on {host}", point_name(state, *point))),
-        },
+        Command::Enqueue(spec) => spec.work.kind().audit(state, spec.vault),
         Command::Lease { job, .. } => ("lease", format!("job {job}")),
         Command::ExpireLease { job, .. } => ("expire lease", format!("job {job}")),
         Command::Complete(completion) => ("complete", format!("job {}", completion.job)),

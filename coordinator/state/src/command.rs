@@ -551,7 +551,7 @@ impl Command {
     pub fn form(&self) -> u16 {
         match (self, self.kind()) {
             (Self::Complete(completion), _) => completion.outcome.form(),
-            (Self::Enqueue(job), _) => job.work.form(),
+            (Self::Enqueue(job), _) => job.work.profile().log_version,
             (Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. }, _) if joins_days(&spec.schedule) => 4,
             (Self::AddChannel(spec), _) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,
             (Self::Tell(telling), _) if telling.is_of_outages() => CONDITIONS_FORM,

@@ -24,6 +24,7 @@ use super::sweeps::{
 };
 use super::texts::check_batch;
 use super::{GIVEN_UP_MAX, State};
+use crate::work::SweepJob;
 
 /// Strikes of which there are still packs.
 const STRIKES_MAX: usize = 1024;
@@ -471,7 +472,7 @@ impl State {
         let Some(row) = self.jobs.get(&job) else {
             return;
         };
-        let Work::Sweep { begin, .. } = row.spec.work else {
+        let Work::Sweep(SweepJob { begin, .. }) = row.spec.work else {
             return;
         };
         let vault = row.spec.vault;

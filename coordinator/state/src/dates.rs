@@ -20,6 +20,7 @@ use super::indexes::Change;
 use super::reply::{Refusal, Reply};
 use super::rows::{JobState, VaultState};
 use super::texts::check_batch;
+use crate::work::BackupJob;
 
 /// What is noted once the points of a vault were compared.
 const COMPARED: &str = "compare dates";
@@ -104,7 +105,7 @@ impl State {
     /// Cost: a look at every job. Asked only where the log's clock went back.
     pub(super) fn made_of(&self, item: ItemId) -> Vec<PointId> {
         let made = self.jobs.values().filter_map(|job| match (&job.spec.work, job.state) {
-            (Work::Backup { item: of, .. }, JobState::Done { point }) if *of == item => {
+            (Work::Backup(BackupJob { item: of, .. }), JobState::Done { point }) if *of == item => {
                 Some((job.attempts.last()?.epoch, point?))
             }
             _ => None,

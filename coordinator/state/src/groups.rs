@@ -16,6 +16,7 @@ use super::reply::{Refusal, Reply};
 use super::rows::Item;
 use super::texts::{cleaned, cleaned_lines};
 use super::{POINTS_MAX, State};
+use crate::work::{BackupJob, GroupBackupJob};
 
 /// Machines of one job: all of them are held while their backups begin.
 pub const TOGETHER_MAX: usize = 64;
@@ -144,7 +145,7 @@ impl State {
         done: &MachinesDone,
     ) -> Result<(), Refusal> {
         let moment = match work {
-            Work::Together { moment, .. } => *moment,
+            Work::Together(GroupBackupJob { moment, .. }) => *moment,
             _ => 0,
         };
         let told = done.made.iter().map(|made| made.item);
@@ -173,7 +174,7 @@ impl State {
     pub(super) fn take_machines(&mut self, work: &Work, (started, lease): (Time, Epoch), done: &MachinesDone) {
         let now = self.clock.now;
         let keep_until = match work {
-            Work::Backup { keep_until, .. } => *keep_until,
+            Work::Backup(BackupJob { keep_until, .. }) => *keep_until,
             _ => None,
         };
         for made in &done.made {
@@ -182,7 +183,7 @@ impl State {
                 less: cleaned(&made.note.less).into(),
                 moment: made.note.moment,
                 lease: match work {
-                    Work::Together { .. } => lease,
+                    Work::Together(_) => lease,
                     _ => Epoch::default(),
                 },
                 more: cleaned_lines(&made.note.more).into(),
@@ -205,7 +206,7 @@ impl State {
     /// Notes in a job of several machines which of them have their points.
     pub(super) fn note_made(&mut self, id: JobId, done: &MachinesDone) {
         self.change_job(id, |job| {
-            if let Work::Together { made, .. } = &mut job.spec.work {
+            if let Work::Together(GroupBackupJob { made, .. }) = &mut job.spec.work {
                 made.extend(done.made.iter().map(|machine| Made {
                     item: machine.item,
                     bytes_logical: machine.point.counts.bytes_logical,
@@ -225,7 +226,7 @@ impl State {
         let failed: BTreeSet<ItemId> = done.failed.iter().map(|(item, _)| *item).collect();
         self.change_job(id, |job| {
             job.counts += done.counts;
-            if let Work::Together { items, .. } = &mut job.spec.work {
+            if let Work::Together(GroupBackupJob { items, .. }) = &mut job.spec.work {
                 items.retain(|item| failed.contains(item));
             }
         });

@@ -13,6 +13,7 @@ use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState};
 use super::texts::{check_batch, check_label};
 use super::{ENDED_JOBS_MAX, State};
+use crate::work::{BackupJob, GroupBackupJob};
 
 /// The form of entries that knows these notes.
 pub(super) const HOSTS_FORM: u16 = 10;
@@ -36,8 +37,8 @@ impl State {
             return Vec::new();
         };
         match &job.spec.work {
-            Work::Backup { item, .. } if matches!(job.state, JobState::Done { .. }) => vec![(*item, last)],
-            Work::Together { made, .. } => {
+            Work::Backup(BackupJob { item, .. }) if matches!(job.state, JobState::Done { .. }) => vec![(*item, last)],
+            Work::Together(GroupBackupJob { made, .. }) => {
                 let is_only = job.attempts.iter().all(|attempt| attempt.worker == last);
                 let worker = |item| match is_only {
                     true => Some(last),

@@ -14,6 +14,7 @@ use super::rows::{Answered, Item, Job, JobState, Point};
 use super::stores::StoreTask;
 use super::sweeps::SweepPart;
 use super::{ENDED_JOBS_MAX, State};
+use crate::work::{StoreJob, SweepJob};
 use Change::{Comes, Goes};
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -177,10 +178,10 @@ impl Views {
             let claims = job.spec.work == Work::Claim;
             set(&mut self.upkeep_of, (vault, claims), id, change);
         }
-        if let Work::Sweep { part, .. } = job.spec.work {
+        if let Work::Sweep(SweepJob { part, .. }) = job.spec.work {
             set(&mut self.parts_of, (vault, part), id, change);
         }
-        if let Work::Store { store, task } = job.spec.work {
+        if let Work::Store(StoreJob { store, task }) = job.spec.work {
             set(&mut self.store_jobs, (vault, store, task), id, change);
         }
         if let Some((_, host, target)) = job.spec.work.restore() {

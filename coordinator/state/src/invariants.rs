@@ -78,7 +78,7 @@ impl State {
                 return Err(format!("job {id} is {state:?} and ended at {:?}", job.ended));
             }
             if let JobState::Done { point } = state {
-                let backs_up = matches!(job.spec.work, Work::Backup { .. });
+                let backs_up = matches!(job.spec.work, Work::Backup(_));
                 if backs_up != point.is_some() || point.is_some_and(|point| !made.insert(point)) {
                     return Err(format!("job {id} is done and made {point:?}"));
                 }

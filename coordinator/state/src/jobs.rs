@@ -2,18 +2,16 @@
 
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
-use tresor_vocabulary::ids::{ItemId, JobId, PointId};
-use tresor_vocabulary::level::Level;
+use tresor_vocabulary::ids::{JobId, PointId};
 use tresor_vocabulary::rule::{Rule, holds};
 
-use super::command::{Failure, JobSpec, MachineTarget, RestoreTarget, Work};
+use super::command::{Failure, JobSpec, Work};
 use super::entry::Actor;
 use super::indexes::Change::{Comes, Goes};
 use super::limits::LimitSubject;
 use super::queue::needs;
 use super::reply::{Refusal, Reply};
 use super::rows::{Job, JobState, VaultState};
-use super::texts::{check_batch, check_blob, check_label, check_labels, check_line, check_path};
 use super::{ENDED_JOBS_MAX, OPEN_JOBS_MAX, State};
 
 impl State {
@@ -39,89 +37,10 @@ impl State {
         if vault.state == VaultState::Claiming && spec.work != Work::Claim {
             return Err(Refusal::held(format!("vault {} is still being made", vault.spec.name)));
         }
-        match &spec.work {
-            Work::Backup { item, .. } => self.check_backup(*item, spec),
-            Work::Together { items, .. } => self.check_together(items, spec),
-            Work::Restore { point, host, target } => self.check_restore(*point, host, target, spec),
-            Work::RestoreMachine {
-                point,
-                host,
-                target,
-                machine,
-            }
-            | Work::StartMachine {
-                point,
-                host,
-                target,
-                machine,
-            } => {
-                check_machine_target(target, machine)?;
-                self.check_restore(*point, host, target, spec)
-            }
-            Work::Verify { point, level } => {
-                if Level::of(level).is_none() {
-                    let rule = "is one of names, checks, contents, recipes, all";
-                    return Err(Refusal::invalid("level", rule));
-                }
-                point.map_or(Ok(()), |point| self.check_point_in(point, spec))
-            }
-            Work::Keys { revision, what, key } => {
-                check_line("name", revision)?;
-                check_line("what", what)?;
-                check_blob("key", key)
-            }
-            Work::Claim | Work::Catalogue => {
-                let open = self.open_upkeep(spec.vault, spec.work == Work::Claim);
-                open.map_or(Ok(()), |job| Err(Refusal::exists("job", job)))
-            }
-            Work::Delete => {
-                let open = self.open_deletion(spec.vault);
-                open.map_or(Ok(()), |job| Err(Refusal::exists("job", job)))
-            }
-            Work::Sweep { begin, part } => self.check_part(spec.vault, *begin, *part),
-            Work::Store { store, task } => self.check_store_task(spec.vault, *store, *task),
-            Work::Serve {
-                point,
-                host,
-                disks,
-                listen,
-            } => {
-                check_batch("disks", disks)?;
-                disks.iter().try_for_each(|disk| check_label("disks", disk))?;
-                if !["", "tls"].contains(&listen.as_str()) {
-                    return Err(Refusal::invalid("listen", "is tls, or empty"));
-                }
-                self.check_reader(*point, host, spec)
-            }
-            Work::Files { point, host } => self.check_reader(*point, host, spec),
-        }
+        spec.work.kind().admit(self, spec)
     }
 
-    pub(super) fn check_backup(&self, id: ItemId, spec: &JobSpec) -> Result<(), Refusal> {
-        let item = self.items.known("item", &id)?;
-        if item.spec.vault != spec.vault {
-            let rule = format!("item {} is in another vault", item.spec.name);
-            return Err(Refusal::invalid("vault", rule));
-        }
-        if !item.protected {
-            return Err(Refusal::held(format!("item {} is not protected", item.spec.name)));
-        }
-        if let Some(job) = self.open_backup(id) {
-            let beside = format!(": it backs up {}", item.spec.name);
-            return Err(Refusal::exists_beside("job", job, beside));
-        }
-        // ◆ A scheduled time becomes a job only once, whichever leader saw that it was due.
-        let is_old = matches!((spec.occurrence, item.last_occurrence), (Some(due), Some(last)) if due <= last);
-        let is_old = is_old && holds(Rule::Occurrence);
-        if is_old {
-            return Err(Refusal::fenced(
-                "this occurrence of the schedule has become a job already",
-            ));
-        }
-        Ok(())
-    }
-
-    fn check_point_in(&self, id: PointId, spec: &JobSpec) -> Result<(), Refusal> {
+    pub(super) fn check_point_in(&self, id: PointId, spec: &JobSpec) -> Result<(), Refusal> {
         if self.vault_of(self.points.known("point", &id)?) != Some(spec.vault) {
             return Err(Refusal::invalid("vault", format!("point {id} is in another vault")));
         }
@@ -129,30 +48,11 @@ impl State {
     }
 
     /// Checks what reads a point on a worker.
-    fn check_reader(&self, point: PointId, host: &str, spec: &JobSpec) -> Result<(), Refusal> {
+    pub(super) fn check_reader(&self, point: PointId, host: &str, spec: &JobSpec) -> Result<(), Refusal> {
         self.check_point_in(point, spec)?;
         match self.worker_named(host) {
             Some(_) => Ok(()),
             None => Err(Refusal::missing("worker", host)),
-        }
-    }
-
-    fn check_restore(&self, point: PointId, host: &str, target: &RestoreTarget, spec: &JobSpec) -> Result<(), Refusal> {
-        self.check_reader(point, host, spec)?;
-        check_path("path", &target.path)?;
-        check_line("disk", &target.disk)?;
-        check_line("format", &target.format)?;
-        if target.overwrite && target.in_place {
-            let rule = "does not go together with in_place; choose one";
-            return Err(Refusal::invalid("overwrite", rule));
-        }
-        // Two restores to one place would overwrite each other.
-        match self.open_restore(host, &target.path) {
-            Some(job) => {
-                let beside = format!(": it restores to {host}:{}", target.path);
-                Err(Refusal::exists_beside("job", job, beside))
-            }
-            None => Ok(()),
         }
     }
 
@@ -287,16 +187,4 @@ impl State {
             }
         }
     }
-}
-
-fn check_machine_target(target: &RestoreTarget, machine: &MachineTarget) -> Result<(), Refusal> {
-    check_label("machine.name", &machine.name)?;
-    check_labels("machine.networks", &machine.networks)?;
-    if !target.disk.is_empty() {
-        return Err(Refusal::invalid(
-            "disk",
-            "does not go together with machine, which needs all disks",
-        ));
-    }
-    Ok(())
 }

@@ -7,28 +7,22 @@
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId, WorkerId};
-use tresor_vocabulary::level::Level;
 use tresor_vocabulary::rule::{Rule, holds};
 
-use super::audit::Described;
-use super::command::{CommittedPoint, Completion, Failure, Outcome, VaultClaim, Work};
+use super::command::{CommittedPoint, Completion, Failure, Outcome, Work};
 use super::entry::{Actor, Time};
 use super::indexes::Change::{Comes, Goes};
 use super::reply::{Refusal, Reply};
-use super::rows::{Attempt, FailedAt, Job, JobState, Point, Session, VaultState};
+use super::rows::{Attempt, FailedAt, Job, JobState, Point, Session};
 use super::slots::check_bits;
-use super::stores::{StoreTask, Stores};
-use super::texts::{check_batch, shortened};
-use super::verify_results::Said;
+use super::stores::Stores;
+use super::texts::shortened;
+use super::work::{Completed, Ending};
 use super::{APART_MAX, ATTEMPTS_KEPT, POINTS_MAX, State};
+use crate::work::{GroupBackupJob, StoreJob};
 
 /// Longest text of a failure that is kept, bytes: eight attempts of every remembered job may have one.
 const FAILURE_TEXT_MAX: usize = 1024;
-
-/// The level of a verify. It was checked when its job was queued; one that is not known says the least.
-fn level_of(word: &str) -> Level {
-    Level::of(word).unwrap_or(Level::Names)
-}
 
 impl Failure {
     /// As it is kept. Its texts are cut and not refused: the attempt has failed, however long the story.
@@ -130,28 +124,15 @@ impl State {
     ///
     /// ◆ Refused when that is gone. A hidden point may still be read, but no point is made against it: [`State::newest_point`] is a visible one.
     fn pins_of(&self, vault: VaultId, work: &Work) -> Result<Vec<PointId>, Refusal> {
-        match work {
-            Work::Backup { .. } | Work::Together { .. } => {
-                let is_protected = |item| self.items.get(item).is_some_and(|item| item.protected);
-                if !work.items().iter().all(is_protected) {
-                    return Err(Refusal::held("the item is no longer protected"));
-                }
-                Ok(self.parents_of(vault, work.items()))
-            }
-            Work::Restore { point, .. }
-            | Work::RestoreMachine { point, .. }
-            | Work::StartMachine { point, .. }
-            | Work::Serve { point, .. }
-            | Work::Files { point, .. }
-            | Work::Verify { point: Some(point), .. } => {
-                self.points.known("point", point)?;
-                Ok(vec![*point])
-            }
-            Work::Verify { point: None, .. } | Work::Claim | Work::Catalogue | Work::Keys { .. } | Work::Delete => {
-                Ok(Vec::new())
-            }
-            // What is given up while a cycle runs stays in the store until the next one.
-            Work::Sweep { .. } | Work::Store { .. } => Ok(Vec::new()),
+        if let Some(point) = work.point() {
+            self.points.known("point", &point)?;
+            return Ok(vec![point]);
+        }
+        let is_protected = |item| self.items.get(item).is_some_and(|item| item.protected);
+        match work.items() {
+            [] => Ok(Vec::new()),
+            items if items.iter().all(is_protected) => Ok(self.parents_of(vault, items)),
+            _ => Err(Refusal::held("the item is no longer protected")),
         }
     }
 
@@ -226,7 +207,7 @@ impl State {
         let cancelled = !is_wanted || failure.is_some_and(|failure| failure.kind == failure::Kind::Cancelled);
         let mut work = job.spec.work.clone();
         let all = work.items().to_vec();
-        if let Work::Together { items, .. } = &mut work {
+        if let Work::Together(GroupBackupJob { items, .. }) = &mut work {
             // Those that were unprotected meanwhile are not tried again.
             items.retain(|item| self.items.get(item).is_some_and(|item| item.protected));
         }
@@ -236,7 +217,7 @@ impl State {
         if let Some(attempt) = job.running() {
             self.close_session(attempt.session);
         }
-        if let (Work::Store { store, task }, Some(failure)) = (&work, failure) {
+        if let (Work::Store(StoreJob { store, task }), Some(failure)) = (&work, failure) {
             self.note_store_failed((vault, *store, *task), id, failure);
         }
         let failed = failure.cloned();
@@ -296,7 +277,7 @@ impl State {
         let (outcome, ..) = completion.outcome.parts();
         let made = match (outcome, &job.spec.work) {
             (Outcome::Backup(made), _) => Some(made.point),
-            (Outcome::Machines(done), Work::Backup { .. }) => done.made.first().map(|made| made.point.point),
+            (Outcome::Machines(done), Work::Backup(_)) => done.made.first().map(|made| made.point.point),
             _ => None,
         };
         attempt.epoch == completion.epoch
@@ -322,142 +303,24 @@ impl State {
         let work = job.spec.work.clone();
         let started = attempt.started;
         let (outcome, placed, inherited) = completion.outcome.parts();
-        // ◆ It claimed a store that was the main one when it began. The present one may have neither this claim nor the points that were read there.
-        if work == Work::Claim && self.is_of_former_main(vault, completion.session) {
-            return Err(Refusal::held("the vault has another main store since"));
-        }
-        let whole_in = self.check_placed((vault, completion.session), &work, placed)?;
-        let put = (vault, completion.session);
-        let (counts, point) = match (outcome, &work) {
-            (Outcome::Backup(point), Work::Backup { item, keep_until }) => {
-                self.check_commit(index, vault, completion.session, point)?;
-                self.commit_point(*item, *keep_until, started, point);
-                self.owe(put, vec![point.point], (placed, whole_in), point.counts);
-                self.catalogue_falls_behind(vault);
-                (point.counts, Some(point.point))
-            }
-            (Outcome::Machines(done), Work::Backup { .. } | Work::Together { .. }) => {
-                self.check_machines_done(index, (vault, completion.session), &work, done)?;
-                self.take_machines(&work, (started, completion.epoch), done);
-                let points = done.made.iter().map(|made| made.point.point).collect();
-                self.owe(put, points, (placed, whole_in), done.counts);
-                self.note_made(id, done);
-                self.catalogue_falls_behind(vault);
-                if !done.failed.is_empty() {
-                    self.add_stored(vault, done.counts);
-                    self.go_on_with_failed(id, done);
-                    return Ok(Reply::Done);
-                }
-                let is_one = matches!(work, Work::Backup { .. });
-                let made = done.made.first().map(|made| made.point.point);
-                (done.counts, made.filter(|_| is_one))
-            }
-            (
-                Outcome::Verified {
-                    counts,
-                    harmed,
-                    findings,
-                    is_all,
-                },
-                Work::Verify { point, level },
-            ) => {
-                check_batch("harmed", harmed)?;
-                let said = Said {
-                    harmed,
-                    is_all: *is_all,
-                    findings: *findings,
-                    damage: None,
-                };
-                self.take_findings(index, (id, completion.session), (vault, *point, level_of(level)), &said);
-                (*counts, None)
-            }
-            (Outcome::Examined(found), Work::Verify { point, level }) => {
-                check_batch("harmed", &found.harmed)?;
-                let said = Said {
-                    harmed: &found.harmed,
-                    is_all: found.is_all,
-                    findings: found.findings,
-                    damage: Some((&found.damage, found.damage_is_all)),
-                };
-                self.take_findings(index, (id, completion.session), (vault, *point, level_of(level)), &said);
-                (found.counts, None)
-            }
-            (Outcome::Claimed(claim), Work::Claim) => {
-                self.set_claim(vault, *claim)?;
-                self.sweep_under_claim(vault, None);
-                self.find_stores_again(vault, inherited);
-                (Counts::default(), None)
-            }
-            (Outcome::TakenOver { claim, damage }, Work::Claim) => {
-                self.set_claim(vault, *claim)?;
-                self.note_damage(vault, damage, false);
-                self.sweep_under_claim(vault, None);
-                self.find_stores_again(vault, inherited);
-                (Counts::default(), None)
-            }
-            (Outcome::Adopted(found), Work::Claim) => {
-                self.set_claim(vault, found.claim)?;
-                self.note_damage(vault, &found.damage, false);
-                self.sweep_under_claim(vault, Some(found.list));
-                self.find_stores_again(vault, inherited);
-                (Counts::default(), None)
-            }
-            (Outcome::Swept(swept), Work::Sweep { begin, part }) => {
-                self.take_part(index, completion.session, vault, (*begin, *part), swept)?;
-                self.owe(put, Vec::new(), (placed, whole_in), swept.counts);
-                (swept.counts, None)
-            }
-            (Outcome::Copied { counts, copied }, Work::Store { store, task }) if *task == StoreTask::Copy => {
-                self.take_copied(index, (vault, *store), completion.session, copied)?;
-                let read = placed.map_or(&[][..], |placed| &placed.whole_in);
-                self.note_keyed((vault, *store), completion.session, read);
-                (*counts, None)
-            }
-            (Outcome::Examined(found), Work::Store { store, task })
-                if matches!(task, StoreTask::Verify(_) | StoreTask::Test) =>
-            {
-                check_batch("harmed", &found.harmed)?;
-                self.take_store_findings(index, (id, completion.session), (vault, *store, *task), found);
-                (found.counts, None)
-            }
-            (Outcome::Examined(found), Work::Store { store, task }) if *task == StoreTask::Check => {
-                check_batch("harmed", &found.harmed)?;
-                let surprises = found
-                    .harmed
-                    .iter()
-                    .filter(|point| self.is_believed_in(vault, *store, **point));
-                let findings = surprises.count() as u64 + u64::from(!found.is_all);
-                self.change_job(id, |job| job.findings = findings);
-                (found.counts, None)
-            }
-            (Outcome::Done { counts }, Work::Store { store, task }) if *task == StoreTask::Empty => {
-                self.forget_store(vault, *store);
-                (*counts, None)
-            }
-            (
-                Outcome::Done { counts },
-                Work::Restore { .. }
-                | Work::RestoreMachine { .. }
-                | Work::StartMachine { .. }
-                | Work::Serve { .. }
-                | Work::Files { .. }
-                | Work::Delete,
-            ) => (*counts, None),
-            (Outcome::Done { counts }, Work::Keys { key, .. }) => {
-                if !key.is_empty() {
-                    self.vaults.change(&vault, |vault| vault.spec.key.clone_from(key));
-                    // Workers are told how it opens.
-                    self.clock.vaults = self.clock.applied;
-                }
-                self.owe_keys(vault, placed);
-                (*counts, None)
-            }
-            (Outcome::Done { counts }, Work::Catalogue) => {
-                let put = Some((self.clock.now, completion.session));
-                self.vaults.change(&vault, |vault| vault.catalogue = put);
-                (*counts, None)
-            }
-            _ => return Err(Refusal::invalid("outcome", "is not what this job makes")),
+        let done = Completed {
+            index,
+            job: id,
+            epoch: completion.epoch,
+            session: completion.session,
+            vault,
+            work: &work,
+            started,
+            outcome,
+            placed,
+            whole_in: self.check_placed((vault, completion.session), &work, placed)?,
+            inherited,
+        };
+        let ending = work.kind().complete(self, &done)?;
+        let (counts, point) = match ending {
+            Ending::Done(counts) | Ending::Again(counts) => (counts, None),
+            Ending::Point(counts, point) => (counts, Some(point)),
+            Ending::Settled => return Ok(Reply::Done),
         };
         self.close_session(completion.session);
         let now = self.clock.now;
@@ -468,19 +331,16 @@ impl State {
             // Several attempts of a deletion succeed, and machines of this job may have points from earlier ones.
             job.counts += counts;
         });
-        if work == Work::Delete {
-            if self.goes_on_deleting(vault) {
-                self.change_job(id, |job| job.state = JobState::Queued { not_before: now });
-                return Ok(Reply::Done);
-            }
-            self.note_deletion(id);
+        if matches!(ending, Ending::Again(_)) {
+            self.change_job(id, |job| job.state = JobState::Queued { not_before: now });
+            return Ok(Reply::Done);
         }
         self.end_job(id, JobState::Done { point });
         if point.is_some() && self.stores.get(&vault).is_none_or(Stores::is_alone) {
             // The backup has found our claim. In a home without a running node, nobody else looks.
             self.clear_fault(vault, None);
         }
-        if !matches!(work, Work::Store { .. }) {
+        if !matches!(work, Work::Store(_)) {
             // What is copied was counted before.
             self.add_stored(vault, counts);
         }
@@ -517,27 +377,11 @@ impl State {
         });
     }
 
-    fn add_stored(&mut self, vault: VaultId, counts: Counts) {
+    pub(super) fn add_stored(&mut self, vault: VaultId, counts: Counts) {
         if counts.bytes_stored > 0
             && let Some(vault) = self.vaults.get_mut(&vault)
         {
             vault.bytes_stored = vault.bytes_stored.saturating_add(counts.bytes_stored);
-        }
-    }
-
-    /// The audit trail says that data were deleted, and who wanted it.
-    fn note_deletion(&mut self, id: JobId) {
-        if let Some(job) = self.jobs.get(&id) {
-            let name = self.vaults.get(&job.spec.vault).map_or("?", |vault| &vault.spec.name);
-            let mut what = format!("vault {name}: {} objects", job.counts.requests.delete);
-            if !self
-                .stores_with(job.spec.vault, |lifecycle| lifecycle.has_versions)
-                .is_empty()
-            {
-                what.push_str("; their old versions stay in the bucket");
-            }
-            let by = job.by.clone();
-            self.remember(Described::new("data deleted", &what), &by, &Reply::Done);
         }
     }
 
@@ -567,23 +411,6 @@ impl State {
                 vault.spec.name
             )));
         }
-        Ok(())
-    }
-
-    fn set_claim(&mut self, id: VaultId, claim: VaultClaim) -> Result<(), Refusal> {
-        let vault = self.vaults.known("vault", &id)?;
-        // The same claim may be found again by a second attempt; a lower one, or another of its rank, is not ours any more.
-        if let VaultState::Ready(before) = vault.state
-            && claim != before
-            && claim.n <= before.n
-        {
-            let why = format!("vault {} has claim {} already", vault.spec.name, before.n);
-            return Err(Refusal::fenced(why));
-        }
-        self.vaults.change(&id, |vault| vault.state = VaultState::Ready(claim));
-        self.clear_fault(id, None);
-        self.clock.vaults = self.clock.applied;
-        self.catalogue_falls_behind(id);
         Ok(())
     }
 }

@@ -92,7 +92,7 @@ mod texts;
 mod tokens;
 mod vaults;
 pub mod verify_results;
-mod work;
+pub mod work;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]

@@ -12,6 +12,7 @@ use super::reply::{Refusal, Reply};
 use super::rows::JobState;
 use super::texts::{check_count, check_label, check_path};
 use super::{ITEMS_MAX, State, is_outside};
+use crate::work::GroupBackupJob;
 
 /// Mount points of a machine that can be named.
 const MOUNTS_MAX: usize = 64;
@@ -317,15 +318,15 @@ impl State {
         };
         let job = self.job(id)?;
         match (&job.spec.work, job.state) {
-            (Work::Together { items, .. }, JobState::Queued { .. }) if items.len() > 1 => {
+            (Work::Together(GroupBackupJob { items, .. }), JobState::Queued { .. }) if items.len() > 1 => {
                 self.change_job(id, |job| {
-                    if let Work::Together { items, .. } = &mut job.spec.work {
+                    if let Work::Together(GroupBackupJob { items, .. }) = &mut job.spec.work {
                         items.retain(|other| *other != item);
                     }
                 });
                 Ok(())
             }
-            (Work::Together { items, .. }, JobState::Leased) if items.len() > 1 => Ok(()),
+            (Work::Together(GroupBackupJob { items, .. }), JobState::Leased) if items.len() > 1 => Ok(()),
             _ => self.cancel(id).map(drop),
         }
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tresor_vocabulary::ids::{ItemId, JobId, MachineId, PolicyId, VaultId};
 
 use super::State;
-use super::command::{MachineAt, Reach, Urgency, Work};
+use super::command::{MachineAt, Reach, Urgency};
 use super::entry::Time;
 use super::indexes::Change::{self, Comes, Goes};
 use super::indexes::{count, put_under};
@@ -39,7 +39,7 @@ pub struct Kind {
     pub is_scheduled: bool,
     /// What the worker's labels must be.
     pub labels: BTreeMap<String, String>,
-    /// Whether it needs no permit ([`Work::is_apart`]).
+    /// Whether it needs no permit (`Work::is_apart`).
     pub is_apart: bool,
     /// ◆ A store that no worker reaches keeps only its own jobs waiting.
     pub reach: Reach,
@@ -83,31 +83,23 @@ fn place_and_kind(job: &Job, needs: Needs<'_>) -> (Place, Kind) {
         is_apart: job.spec.work.is_apart(),
         reach: job.spec.work.reach(),
     };
-    let place = match &job.spec.work {
+    let place = match (job.spec.work.items().first(), job.spec.work.host()) {
         // Several machines of one job were on one host when it was made. Where they have parted since, it goes to the first.
-        Work::Backup { .. } | Work::Together { .. } => {
-            let item = job.spec.work.items().first();
-            match item.and_then(|item| Some((&needs.items.get(item)?.spec, needs.machines.get(item)))) {
-                Some((spec, machine)) => {
-                    kind.policy = spec.policy;
-                    kind.labels.clone_from(&spec.worker_labels);
-                    match machine.map(|machine| &machine.spec.at) {
-                        Some(MachineAt::Libvirt(uuid)) => Place::Machine(*uuid),
-                        _ if spec.host.is_empty() => Place::Anywhere,
-                        _ => Place::Host(spec.host.clone()),
-                    }
+        (Some(item), _) => match needs.items.get(item).map(|row| (&row.spec, needs.machines.get(item))) {
+            Some((spec, machine)) => {
+                kind.policy = spec.policy;
+                kind.labels.clone_from(&spec.worker_labels);
+                match machine.map(|machine| &machine.spec.at) {
+                    Some(MachineAt::Libvirt(uuid)) => Place::Machine(*uuid),
+                    _ if spec.host.is_empty() => Place::Anywhere,
+                    _ => Place::Host(spec.host.clone()),
                 }
-                None => Place::Anywhere,
             }
-        }
+            None => Place::Anywhere,
+        },
         // Its name alone: files of a restore belong on the one machine that was named.
-        Work::Restore { host, .. }
-        | Work::RestoreMachine { host, .. }
-        | Work::StartMachine { host, .. }
-        | Work::Serve { host, .. }
-        | Work::Files { host, .. } => Place::Worker(host.clone()),
-        Work::Verify { .. } | Work::Claim | Work::Catalogue | Work::Keys { .. } | Work::Delete => Place::Anywhere,
-        Work::Sweep { .. } | Work::Store { .. } => Place::Anywhere,
+        (None, Some(host)) => Place::Worker(host.to_owned()),
+        (None, None) => Place::Anywhere,
     };
     (place, kind)
 }

@@ -9,6 +9,7 @@ use super::command::{Failure, ItemSpec, JobSpec, PolicySpec, StoreTask, VaultCla
 use super::entry::{Actor, IdempotencyKey, Time};
 use super::reply::Reply;
 use super::subject::Subject;
+use crate::work::StoreJob;
 
 /// What a cluster is for life.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -282,10 +283,10 @@ impl Job {
     /// The vault and the store to which it copies; none: it is no copy job.
     pub fn copies_to(&self) -> Option<(VaultId, u16)> {
         match self.spec.work {
-            Work::Store {
+            Work::Store(StoreJob {
                 store,
                 task: StoreTask::Copy,
-            } => Some((self.spec.vault, store)),
+            }) => Some((self.spec.vault, store)),
             _ => None,
         }
     }

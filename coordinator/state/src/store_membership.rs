@@ -14,6 +14,7 @@ use super::reply::{Refusal, Reply};
 use super::rows::FailedAt;
 use super::stores::{FIRST_STORE, Failing, Standing, Store, StoreChange, StoreSpec, StoreTask, Stores};
 use super::texts::{BATCH_MAX, LONG_LINE_MAX, check_line, check_long_line, shortened};
+use crate::work::StoreJob;
 
 /// Stores of a vault. Each costs a backup its own requests.
 const STORES_MAX: u64 = 8;
@@ -133,10 +134,10 @@ impl State {
         self.open_store_jobs(id).find(|job| {
             let work = self.jobs.get(job).map(|job| &job.spec.work);
             match work {
-                Some(Work::Store {
+                Some(Work::Store(StoreJob {
                     store,
                     task: StoreTask::Empty,
-                }) => self.store(id, *store).is_err(),
+                })) => self.store(id, *store).is_err(),
                 _ => false,
             }
         })
@@ -529,7 +530,7 @@ impl State {
     /// Somebody has cancelled what was to be done in a store.
     pub(super) fn note_store_cancelled(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(&id) else { return };
-        if let Work::Store { store, task } = job.spec.work {
+        if let Work::Store(StoreJob { store, task }) = job.spec.work {
             let failure = Failure {
                 kind: failure::Kind::Cancelled,
                 message: format!("job {id} was cancelled"),

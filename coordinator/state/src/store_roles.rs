@@ -16,6 +16,7 @@ use super::entry::Actor;
 use super::reply::{Refusal, Reply};
 use super::rows::VaultState;
 use super::stores::{Standing, Store, StoreSpec, Stores};
+use crate::work::VerifyJob;
 
 /// Why a store is compared of which the log knows little.
 const BEGAN_AGAIN: &str = "the cluster began again, or holds the vault anew";
@@ -93,10 +94,10 @@ impl State {
         self.change_store(id, number, |store| store.standing = Standing::Counts { since: index });
         self.set_main(id, number);
         self.lose_list(id);
-        let work = Work::Verify {
+        let work = Work::Verify(VerifyJob {
             point: None,
             level: Level::Names.word().to_owned(),
-        };
+        });
         // Where that is refused, somebody has to ask for it.
         let _ = self.enqueue(index, &Actor::Cluster, &JobSpec::at_once(id, work, self.clock.now));
     }

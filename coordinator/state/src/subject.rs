@@ -81,6 +81,7 @@ mod tests {
     use super::*;
     use crate::entry::Actor;
     use crate::testing::{Acts, MAIN, Story, item_spec};
+    use crate::work::BackupJob;
 
     /// Applies a command under a key and returns what is remembered of it.
     fn about(story: &mut Story, key: u8, command: Command) -> Subject {
@@ -140,7 +141,7 @@ mod tests {
         let item = story.protect("web", None);
         let enqueue = Command::Enqueue(crate::command::JobSpec {
             vault: MAIN,
-            work: crate::command::Work::Backup { item, keep_until: None },
+            work: crate::command::Work::Backup(BackupJob { item, keep_until: None }),
             priority: 0,
             not_before: story.now,
             occurrence: None,

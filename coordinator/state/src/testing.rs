@@ -15,6 +15,7 @@ use crate::command::{
 };
 use crate::entry::{Actor, Entry, IdempotencyKey, Time};
 use crate::reply::Reply;
+use crate::work::{BackupJob, VerifyJob};
 
 /// When stories begin: 2026-11-20 12:00 UTC, a Friday.
 pub const START: Time = Time(1_795_176_000_000);
@@ -180,10 +181,10 @@ pub trait Acts {
     fn verifies(&mut self, vault: VaultId, worker: WorkerId, level: &str, findings: u64) -> JobId {
         let spec = JobSpec {
             vault,
-            work: Work::Verify {
+            work: Work::Verify(VerifyJob {
                 point: None,
                 level: level.to_owned(),
-            },
+            }),
             priority: 0,
             not_before: self.clock(),
             occurrence: None,
@@ -223,7 +224,7 @@ pub trait Acts {
     fn queues(&mut self, item: ItemId, vault: VaultId) -> JobId {
         let spec = JobSpec {
             vault,
-            work: Work::Backup { item, keep_until: None },
+            work: Work::Backup(BackupJob { item, keep_until: None }),
             priority: 0,
             not_before: self.clock(),
             occurrence: None,

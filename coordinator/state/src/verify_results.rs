@@ -16,6 +16,7 @@ use super::command::{Examination, Work};
 use super::entry::Time;
 use super::rows::Verified;
 use super::stores::{Store, StoreTask, Stores};
+use crate::work::VerifyJob;
 
 /// A verify of all of a vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,7 +104,7 @@ impl State {
     fn look_before(&self, id: VaultId) -> Option<Look> {
         let verified = self.vaults.get(&id)?.verified?;
         let level = match self.jobs.get(&verified.job).map(|job| &job.spec.work) {
-            Some(Work::Verify { level, .. }) => Level::of(level),
+            Some(Work::Verify(VerifyJob { level, .. })) => Level::of(level),
             _ => None,
         };
         Some(Look {

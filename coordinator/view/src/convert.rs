@@ -14,11 +14,12 @@ use super::{machine, resolve, stores, sweep};
 use crate::lead::placement;
 use crate::lead::presence::{JobProgress, Presence};
 use crate::state::channels::{Channel, Target};
-use crate::state::command::{DiskSpec, ItemSpec, StoreTask, Together, Work};
+use crate::state::command::{DiskSpec, ItemSpec, Together, Work};
 use crate::state::entry::Actor;
 use crate::state::rows::{
     Attempt, Audited, Item, Job, JobState, Point, Policy, Token, TokenUse, Vault, VaultState, Worker,
 };
+use crate::state::work::{BackupJob, GroupBackupJob};
 use crate::state::{State, UNDO_MS};
 
 /// Where all coordinators are, by their numbers.
@@ -243,32 +244,6 @@ pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
     }
 }
 
-/// What kind of work a job does, as it travels.
-pub fn work_text(work: &Work) -> &'static str {
-    match work {
-        Work::Backup { .. } | Work::Together { .. } => "backup",
-        Work::Restore { .. } | Work::RestoreMachine { .. } | Work::StartMachine { .. } => "restore",
-        Work::Verify { .. }
-        | Work::Store {
-            task: StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check,
-            ..
-        } => "verify",
-        Work::Claim => "claim",
-        Work::Catalogue => "catalogue",
-        Work::Keys { .. } => "keys",
-        Work::Delete
-        | Work::Store {
-            task: StoreTask::Empty, ..
-        } => "delete",
-        Work::Sweep { .. } => "sweep",
-        Work::Store {
-            task: StoreTask::Copy, ..
-        } => "copy",
-        Work::Serve { .. } => "serve",
-        Work::Files { .. } => "files",
-    }
-}
-
 /// States of jobs, as they travel.
 pub const JOB_STATES: [&str; 5] = ["queued", "running", "done", "failed", "cancelled"];
 
@@ -284,7 +259,7 @@ pub fn job_state_text(state: JobState) -> &'static str {
 
 pub fn item_of(state: &State, job: &Job) -> Option<ItemId> {
     match &job.spec.work {
-        Work::Backup { item, .. } => Some(*item),
+        Work::Backup(BackupJob { item, .. }) => Some(*item),
         work => Some(state.points().get(&work.point()?)?.item),
     }
 }
@@ -332,7 +307,7 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
     let item = item_of(state, job);
     v1::Job {
         id: id.0,
-        kind: work_text(&job.spec.work).to_owned(),
+        kind: job.spec.work.profile().word.to_owned(),
         vault: vault_name(state, job.spec.vault),
         item: match item {
             Some(item) => item_name(state, item),
@@ -369,7 +344,7 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
 
 /// Each machine of a job that has several.
 fn machines_of_job(state: &State, job: &Job) -> Vec<v1::JobMachine> {
-    let Work::Together { made, .. } = &job.spec.work else {
+    let Work::Together(GroupBackupJob { made, .. }) = &job.spec.work else {
         return Vec::new();
     };
     let workers: BTreeMap<ItemId, WorkerId> = state.backed_up(job).into_iter().collect();

@@ -118,16 +118,6 @@ pub fn target(message: v1::MachineTarget) -> MachineTarget {
     }
 }
 
-/// The same as a message.
-pub fn target_message(target: &MachineTarget) -> v1::MachineTarget {
-    v1::MachineTarget {
-        name: target.name.clone(),
-        same_identity: target.same_identity,
-        networks: target.networks.clone(),
-        start: target.start,
-    }
-}
-
 /// A rule as a message.
 pub fn rule_message(state: &State, name: &str, rule: &Rule) -> v1::Rule {
     let policy = state.policies().get(&rule.spec.policy);

@@ -14,6 +14,7 @@ use tresor_coordinator::state::command::{
     WorkerFacts, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, ENTRY_FORM, Entry, Time};
+use tresor_coordinator::state::work::{BackupJob, GroupBackupJob};
 use tresor_coordinator::state::{Reply, State};
 use tresor_coordinator::store::memory::Memory;
 use tresor_coordinator::store::{Membership, SnapshotEnd, SnapshotPiece, Stamp, Store};
@@ -203,10 +204,10 @@ impl Story {
         for number in 0..2 {
             story.does(Command::Enqueue(JobSpec {
                 vault: VAULT,
-                work: Work::Backup {
+                work: Work::Backup(BackupJob {
                     item: ITEM,
                     keep_until: None,
-                },
+                }),
                 priority: 0,
                 not_before: START,
                 occurrence: Some(START.plus(number)),
@@ -264,12 +265,12 @@ impl Story {
         }
         self.does(Command::Enqueue(JobSpec {
             vault: VAULT,
-            work: Work::Together {
+            work: Work::Together(GroupBackupJob {
                 items: MACHINES.map(|number| ItemId([number; 16])).to_vec(),
                 moment: 77,
                 jobs: 1,
                 made: Vec::new(),
-            },
+            }),
             priority: 0,
             not_before: START,
             occurrence: None,

@@ -10,6 +10,7 @@ use tresor_coordinator::state::command::{
     VaultOrigin, VaultSpec, Work, WorkerFacts, WorkerSpec,
 };
 use tresor_coordinator::state::entry::Actor;
+use tresor_coordinator::state::work::{BackupJob, VerifyJob};
 use tresor_coordinator::state::{Reply, State};
 use tresor_storage::index::{ChunkIndex, MemoryIndex};
 use tresor_storage::manifest::Manifest;
@@ -281,7 +282,7 @@ impl Cluster {
     /// # Errors
     /// If the log gives no lease.
     pub async fn begins(self: &Arc<Self>, item: ItemId, disk: &Disk, how: How) -> Result<Backup, Refused> {
-        let lease = self.begins_job(Work::Backup { item, keep_until: None })?;
+        let lease = self.begins_job(Work::Backup(BackupJob { item, keep_until: None }))?;
         let point = PointId::random();
         let contents = (item, disk.bytes.clone());
         self.ground.contents.lock().unwrap().insert(point, contents);
@@ -382,10 +383,10 @@ impl Cluster {
     /// # Panics
     /// If the log refuses it.
     pub fn verifies(&self, found: Examination) {
-        let work = Work::Verify {
+        let work = Work::Verify(VerifyJob {
             point: None,
             level: Level::All.word().to_owned(),
-        };
+        });
         self.ends(self.begins_job(work).unwrap(), Outcome::Examined(found))
             .unwrap();
     }

@@ -11,6 +11,7 @@ use tresor_coordinator::state::command::{
     Swept, Work,
 };
 use tresor_coordinator::state::entry::Actor;
+use tresor_coordinator::state::work::SweepJob;
 use tresor_coordinator::state::{Reply, State};
 use tresor_storage::backend::Listed;
 use tresor_storage::catalogue::{CATALOGUES_KEPT, Catalogue, CatalogueId, Hidden};
@@ -224,7 +225,7 @@ impl Cluster {
     /// If the log gives no lease.
     pub fn begins_part(self: &Arc<Self>, part: SweepPart, slow: Slow) -> Result<Part, Refused> {
         let begin = self.vault_now().lists.cycle;
-        let lease = self.begins_job(Work::Sweep { begin, part })?;
+        let lease = self.begins_job(Work::Sweep(SweepJob { begin, part }))?;
         let received = self.received(lease);
         let port::Work::Sweep(work) = received.work else {
             panic!("the lease is for other work: {:?}", received.work);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tresor_coordinator::rpc::agent::lease::list_name;
 use tresor_coordinator::state::State;
 use tresor_coordinator::state::command::{Examination, Outcome, StoreTask, Work};
+use tresor_coordinator::state::work::StoreJob;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 use tresor_storage::backend::faulty::{Fault, Faulty, On, Rule as When};
 use tresor_storage::backend::{Backend, Memory};
@@ -254,7 +255,7 @@ impl Cluster {
     pub async fn verifies_store(&self, store: u16) -> Result<usize, String> {
         let (id, level) = (self.ground.stage.id(), Level::Checks);
         let task = StoreTask::Verify(level);
-        let lease = self.begins_job(Work::Store { store, task });
+        let lease = self.begins_job(Work::Store(StoreJob { store, task }));
         let lease = lease.map_err(|refused| refused.why)?;
         let options = self.log.read(|state| {
             let points = points_of(state, ItemShare::default(), None).into_iter();

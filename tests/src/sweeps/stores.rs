@@ -12,6 +12,7 @@ use tresor_coordinator::state::command::{
     Command, Copied as LogCopied, FIRST_STORE, Outcome, PackName, PackRun, PartPut, Placed, StoreSpec, StoreTask, Work,
 };
 use tresor_coordinator::state::entry::Actor;
+use tresor_coordinator::state::work::StoreJob;
 use tresor_proto::damage::Damage;
 use tresor_storage::backend::{Backend, Copies, Member, Memory, PackRun as Run, PartPut as Put, Placed as Where};
 use tresor_storage::ids::{ClusterId, PackId, PartId, Writer};
@@ -205,7 +206,7 @@ impl Cluster {
     /// If the log gives no lease.
     pub fn begins_copy(self: &Arc<Self>, store: u16, rows: usize) -> Result<Copying, Refused> {
         let task = StoreTask::Copy;
-        let lease = self.begins_job(Work::Store { store, task })?;
+        let lease = self.begins_job(Work::Store(StoreJob { store, task }))?;
         let received = self.received(lease);
         let port::Work::Store(StoreWork {
             task: port::store::StoreTask::Copy { from, keeps },

@@ -35,8 +35,8 @@ use tresor_vocabulary::ids::{Epoch, ItemId, JobId, MachineId, PointId, SessionId
 
 use self::detached::{FilesWork, ServeWork};
 use self::machine::{MachineTarget, MachineWork, MachinesMade, Next, Reached, SeenMachine};
-use self::store::{Copied, OwedRow, StoreTask, StoreWork, VaultStore};
-use self::sweep::{ItemShare, SweepStep, SweepWork, Swept};
+use self::store::{Copied, OwedRow, StoreWork, VaultStore};
+use self::sweep::{ItemShare, SweepWork, Swept};
 use super::failure::Failure;
 use crate::control::lists::LogLists;
 use crate::limits::{LimitsTold, ShareSaid, SharesGiven};
@@ -171,7 +171,7 @@ pub struct IndexVaults {
 }
 
 /// What a lease is for.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Work {
     /// A recovery point is made.
     Backup(BackupWork),
@@ -184,23 +184,6 @@ pub enum Work {
         /// Its first key slot, if it is made; none: it is there.
         make: Option<FirstSlot>,
     },
-    /// What the coordinator knows of the vault is sealed and put.
-    Catalogue {
-        /// The catalogue's number.
-        index: u64,
-    },
-    /// The next revision of the vault's keys is put.
-    Keys {
-        /// Its name.
-        name: String,
-        /// Its bytes; none: the node that had them has ended.
-        revision: Bytes,
-    },
-    /// The data of the vault are deleted.
-    Delete {
-        /// Only the claims and the header are left.
-        is_empty: bool,
-    },
     /// A part of a cycle, which frees the space of what no point needs.
     Sweep(SweepWork),
     /// One of several stores is seen to.
@@ -211,51 +194,11 @@ pub enum Work {
     Files(FilesWork),
     /// A machine is defined with a point's disks and started at once. The disks are written while it runs.
     Start(RestoreWork),
+    /// Any other kind. Its job reads and checks the message itself.
+    Plain(v1::lease::Work),
 }
 
 impl Work {
-    /// Whether it must end when its lease is over by the worker's own clock. The agent's module `lease` has the argument.
-    pub fn stops_without_lease(&self) -> bool {
-        match self {
-            Self::Restore(_) | Self::Claim { .. } | Self::Keys { .. } | Self::Delete { .. } => true,
-            // Another attempt may put a list meanwhile. Only what deletes must not go on.
-            Self::Sweep(work) => work.step == SweepStep::Delete,
-            // ◆ Two copy jobs may bring the same, but only one may delete.
-            Self::Store(work) => !matches!(work.task, StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check),
-            Self::Backup(_) | Self::Verify(_) | Self::Catalogue { .. } => false,
-            // They only read, or belong to one process on this host, which the next attempt finds.
-            Self::Serve(_) | Self::Files(_) | Self::Start(_) => false,
-        }
-    }
-
-    /// Its word, for messages.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Self::Backup(_) => "backup",
-            Self::Restore(_) => "restore",
-            Self::Verify(_) => "verify",
-            Self::Claim { .. } => "claim",
-            Self::Catalogue { .. } => "catalogue",
-            Self::Keys { .. } => "keys",
-            Self::Delete { .. } => "delete",
-            Self::Sweep(_) => "sweep",
-            Self::Store(_) => "store",
-            Self::Serve(_) => "serve",
-            Self::Files(_) => "files",
-            Self::Start(_) => "restore",
-        }
-    }
-
-    /// Whether it needs no permit: somebody waits for it, or a machine runs on it.
-    pub fn is_apart(&self) -> bool {
-        matches!(self, Self::Serve(_) | Self::Files(_) | Self::Start(_))
-    }
-
-    /// Whether a process does it that goes on without this one. So its attempt ends at once when the worker stops, and the next worker finds the process.
-    pub fn outlives_worker(&self) -> bool {
-        matches!(self, Self::Serve(_) | Self::Start(_))
-    }
-
     /// The item's name, of a backup.
     pub fn item(&self) -> Option<&str> {
         match self {

@@ -253,16 +253,9 @@ fn work_of(message: WorkMessage) -> Result<Work, String> {
         WorkMessage::Claim(work) => Work::Claim {
             make: work.make.then(|| first_slot(&work)).transpose()?,
         },
-        WorkMessage::Catalogue(work) => Work::Catalogue { index: work.index },
-        WorkMessage::Keys(work) => Work::Keys {
-            name: work.name,
-            revision: work.revision,
-        },
-        WorkMessage::Delete(work) => Work::Delete {
-            is_empty: work.is_empty,
-        },
         WorkMessage::Sweep(work) => Work::Sweep(sweep::sweep_work(work)?),
         WorkMessage::Store(work) => Work::Store(store::store_work(&work)?),
+        other => Work::Plain(other),
     })
 }
 

@@ -316,7 +316,9 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
     let lease = &job.lease;
     let limits = &job.vaults.limits;
     limits.begin(lease.id.job, lease.id.epoch, lease.limit);
-    let counted = job.metrics.begin(job.lease.work.name(), &job.activity);
+    let counted = job
+        .metrics
+        .begin(work::JobProfile::of(&job.lease.work).word, &job.activity);
     // A panic is a defect in one job. The other jobs go on.
     let result = AssertUnwindSafe(Box::pin(work::run(&job))).catch_unwind().await;
     let result = result.unwrap_or_else(|panic| {
@@ -433,7 +435,9 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
             let chain = chain(error);
             match job.lease.work {
                 // Nobody asked for a catalogue.
-                Work::Catalogue { .. } => tracing::warn!(?kind, error = chain, interrupted, "attempt failed"),
+                Work::Plain(tresor_proto::v1::lease::Work::Catalogue(_)) => {
+                    tracing::warn!(?kind, error = chain, interrupted, "attempt failed");
+                }
                 _ => tracing::warn!(target: ASKED, ?kind, error = chain, interrupted, "attempt failed"),
             }
             let vault = &job.lease.vault;

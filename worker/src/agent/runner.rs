@@ -461,7 +461,7 @@ impl Agent {
             job = id.job.0,
             epoch = id.epoch.0,
             attempt = lease.attempt,
-            work = lease.work.name(),
+            work = super::work::JobProfile::of(&lease.work).word,
             vault = lease.vault.name,
             item = lease.work.item().map(tracing::field::display),
             trace = lease.trace_id(),

@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::lease::LeaseClock;
 use super::port::Work;
 use super::progress::{Activity, Stop};
+use super::work::{JobProfile, Mode};
 
 pub(super) struct Running {
     pub(super) clock: LeaseClock,
@@ -47,11 +48,12 @@ impl Running {
         let stop = Stop::default();
         // An earlier attempt may have started the machine. This one finds out.
         stop.set_needed(matches!(work, Some(Work::Start(_))));
+        let mode = work.map(|work| JobProfile::of(work).mode);
         Self {
             clock,
-            needs_lease: work.is_some_and(Work::stops_without_lease),
-            is_apart: work.is_some_and(Work::is_apart),
-            outlives_worker: work.is_some_and(Work::outlives_worker),
+            needs_lease: mode == Some(Mode::NeedsLease),
+            is_apart: matches!(mode, Some(Mode::Reader | Mode::Detached)),
+            outlives_worker: mode == Some(Mode::Detached),
             activity: Arc::default(),
             stop,
             give_up: CancellationToken::new(),

@@ -1,5 +1,6 @@
 //! Jobs from their lease to their end, and making a vault.
 
+use super::cluster::{catalogue_job, delete_job};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,7 +40,7 @@ async fn a_vault_is_made_written_proved_catalogued_and_restored_by_leases_alone(
     // What the catalogue says is what a reader without the cluster sees.
     cluster.fake.hide(first, "2026-05-01T00:00:00Z");
     cluster.fake.set_catalogue_state(b"rows of the cluster");
-    cluster.run(Work::Catalogue { index: 900 }).await;
+    cluster.run(catalogue_job(900)).await;
     let points = cluster.points().await;
     let removed: Vec<_> = points
         .points
@@ -67,7 +68,7 @@ async fn a_catalogue_hands_over_what_manifests_say_of_points_whose_dates_the_log
     let point = cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
     cluster.fake.doubt_date(point);
     assert_eq!(cluster.fake.dated(), None);
-    cluster.run(Work::Catalogue { index: 900 }).await;
+    cluster.run(catalogue_job(900)).await;
     let made = cluster.points().await.points.remove(0).manifest.time;
     assert_eq!(cluster.fake.dated(), Some(vec![(point, made)]));
     worker.stop().await;
@@ -120,7 +121,7 @@ async fn the_data_of_a_vault_are_deleted_and_the_header_goes_in_an_attempt_of_it
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     let disk = cluster.disk("web.img", 1, SIZE);
     cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
-    cluster.run(Work::Delete { is_empty: false }).await;
+    cluster.run(delete_job(false)).await;
     for folder in ["points", "packs", "index", "keys"] {
         assert!(cluster.names(folder).is_empty(), "{folder}");
     }
@@ -128,11 +129,11 @@ async fn the_data_of_a_vault_are_deleted_and_the_header_goes_in_an_attempt_of_it
     assert!(header.is_file() && cluster.names("cluster").len() == 1);
     for _ in 0..2 {
         // The second one repeats an attempt whose end was not heard.
-        cluster.run(Work::Delete { is_empty: true }).await;
+        cluster.run(delete_job(true)).await;
         assert!(!header.exists() && cluster.names("cluster").is_empty());
     }
     // Nobody knows yet that the data are gone: perhaps the disk of the store is not mounted.
-    let failed = cluster.fake.enqueue(Work::Delete { is_empty: false });
+    let failed = cluster.fake.enqueue(delete_job(false));
     assert_eq!(cluster.fake.failed(failed).await.kind, Kind::Missing);
     worker.stop().await;
 }
@@ -146,11 +147,11 @@ async fn nothing_of_a_vault_is_deleted_that_somebody_else_has_taken_over() {
     cluster.run(Work::Claim { make: None }).await;
     cluster.fake.change_vault(|vault| vault.claim = ours);
     let packs = cluster.names("packs").len();
-    let failed = cluster.fake.enqueue(Work::Delete { is_empty: false });
+    let failed = cluster.fake.enqueue(delete_job(false));
     assert_eq!(cluster.fake.failed(failed).await.kind, Kind::Fenced);
     assert!(packs > 0 && cluster.names("packs").len() == packs && cluster.names("points").len() == 1);
     // Somebody may also take it over just before the last attempt.
-    let failed = cluster.fake.enqueue(Work::Delete { is_empty: true });
+    let failed = cluster.fake.enqueue(delete_job(true));
     assert_eq!(cluster.fake.failed(failed).await.kind, Kind::Fenced);
     assert!(cluster.path("store/vault.pb").is_file() && cluster.names("cluster").len() == 2);
     worker.stop().await;

@@ -26,7 +26,11 @@ async fn change_keys(cluster: &Cluster, proof: &Unlock, change: impl FnOnce(Stri
     let change = change(keys.slot.clone());
     let next = draft_change(&keys, &stamp, proof, &change).await.unwrap();
     let (name, revision) = (next.name, next.bytes);
-    cluster.run(Work::Keys { name, revision }).await;
+    cluster
+        .run(Work::Plain(tresor_proto::v1::lease::Work::Keys(
+            tresor_proto::v1::KeysWork { name, revision },
+        )))
+        .await;
     header
 }
 

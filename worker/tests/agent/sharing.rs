@@ -1,5 +1,6 @@
 //! Several workers and attempts at one vault.
 
+use super::cluster::catalogue_job;
 use super::*;
 use tresor_worker::control::catalogue::read_newest_of_coordinators;
 
@@ -247,12 +248,12 @@ async fn a_vault_that_is_not_what_the_lease_says_is_not_touched() {
 async fn a_catalogue_is_put_once_and_never_over_a_later_one() {
     let (cluster, worker) = Cluster::with_vault(Terms::default()).await;
     for index in [100, 101, 102, 103] {
-        cluster.run(Work::Catalogue { index }).await;
+        cluster.run(catalogue_job(index)).await;
     }
     assert_eq!(cluster.names("catalog").len(), 3, "the newest three stay");
     // Repeated, as after an attempt that ended between its put and its report.
-    cluster.run(Work::Catalogue { index: 103 }).await;
-    let late = cluster.fake.enqueue(Work::Catalogue { index: 50 });
+    cluster.run(catalogue_job(103)).await;
+    let late = cluster.fake.enqueue(catalogue_job(50));
     let failure = cluster.fake.failed(late).await;
     assert_eq!(failure.kind, Kind::Fenced, "{failure}");
     assert!(failure.message.contains("103"), "{failure}");
@@ -269,12 +270,12 @@ async fn a_state_too_large_for_one_object_is_in_parts_that_come_and_go_with_thei
         read.map(|(id, state)| (id.index, state))
     };
     cluster.fake.set_catalogue_state(large);
-    cluster.run(Work::Catalogue { index: 100 }).await;
+    cluster.run(catalogue_job(100)).await;
     assert_eq!(cluster.names("catalog").len(), 3, "two parts and the catalogue");
     let (index, state) = left().await.unwrap();
     assert!(index == 100 && state == large);
     // Repeated, as after an attempt that ended between its put and its report.
-    cluster.run(Work::Catalogue { index: 100 }).await;
+    cluster.run(catalogue_job(100)).await;
     assert_eq!(cluster.names("catalog").len(), 3);
     assert_eq!(
         cluster.points().await.damaged_total,
@@ -287,13 +288,13 @@ async fn a_state_too_large_for_one_object_is_in_parts_that_come_and_go_with_thei
 
     cluster.fake.set_catalogue_state(b"small");
     for index in [101, 102, 103] {
-        cluster.run(Work::Catalogue { index }).await;
+        cluster.run(catalogue_job(index)).await;
     }
     assert_eq!(cluster.names("catalog").len(), 3, "the parts are gone with the first");
 
     // A set that is not whole is seen, and the catalogue before it is used; which points are hidden is known all the same.
     cluster.fake.set_catalogue_state(large);
-    cluster.run(Work::Catalogue { index: 104 }).await;
+    cluster.run(catalogue_job(104)).await;
     let names = cluster.names("catalog");
     let parts: Vec<_> = names
         .iter()
@@ -308,7 +309,7 @@ async fn a_state_too_large_for_one_object_is_in_parts_that_come_and_go_with_thei
     std::fs::copy(first, first.replace("0068.0000", "0063.0000")).unwrap();
     assert_eq!(cluster.names("catalog").len(), 5);
     cluster.fake.set_catalogue_state(b"small");
-    cluster.run(Work::Catalogue { index: 105 }).await;
+    cluster.run(catalogue_job(105)).await;
     assert_eq!(left().await, Some((105, b"small".to_vec())));
     let names = cluster.names("catalog");
     assert_eq!(

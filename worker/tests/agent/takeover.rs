@@ -28,6 +28,7 @@ use tresor_worker::control::{Commit, Control, ControlError, OpenSession, Session
 use tresor_worker::home::now;
 use tresor_worker::source::{self, SourceSpec};
 
+use super::cluster::catalogue_job;
 use super::sharing::flip;
 use super::*;
 
@@ -251,7 +252,7 @@ async fn damage_that_a_home_knows_of_goes_over_with_the_vault_and_comes_back_wit
     assert!(std::fs::read(&to).unwrap() == noise(1, SIZE));
 
     // Whoever takes it over from the cluster finds it in the cluster's catalogue.
-    cluster.run(Work::Catalogue { index: 100 }).await;
+    cluster.run(catalogue_job(100)).await;
     assert_eq!(cluster.points().await.known_damage, cluster.fake.vault().damage);
     worker.stop().await;
 }
@@ -325,7 +326,7 @@ async fn nothing_is_written_for_a_log_that_is_an_older_state_of_itself() {
     let disk = cluster.disk("web.img", 1, SIZE);
     cluster.run(cluster.backup(ITEM, &disk)).await.unwrap();
     // What a later state of the log has put, before it was put back.
-    cluster.run(Work::Catalogue { index: 1_000_000 }).await;
+    cluster.run(catalogue_job(1_000_000)).await;
     let before = cluster.names("points").len();
     let packs = cluster.names("packs").len();
     let job = cluster.fake.enqueue(cluster.backup(ITEM, &disk));

@@ -10,6 +10,7 @@ use tresor_coordinator::state::command::{
     VaultOrigin, VaultSpec, Work, WorkerFacts, WorkerSpec,
 };
 use tresor_coordinator::state::entry::{Actor, Entry, Time};
+use tresor_coordinator::state::work::BackupJob;
 use tresor_coordinator::state::{Reply, SLOTS, State};
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::counts::Counts;
@@ -216,7 +217,7 @@ impl Control {
             0,
         )?;
         let work = self.state.jobs().get(&job).map(|job| job.spec.work.clone());
-        let Some(Work::Backup { item, .. }) = work else {
+        let Some(Work::Backup(BackupJob { item, .. })) = work else {
             panic!("nothing but backups is queued");
         };
         let Reply::Leased { epoch, session } = self.lease(job, worker) else {

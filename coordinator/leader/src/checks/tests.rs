@@ -1,5 +1,6 @@
 use super::*;
 use crate::state::command::{StoreChange, StoreFinding, StoreSpec};
+use crate::state::work::VerifyJob;
 use crate::testing::{Acts as _, MAIN, Story};
 
 fn with_a_point() -> Story {
@@ -12,7 +13,7 @@ fn with_a_point() -> Story {
 fn levels(story: &Story, presence: &mut Presence) -> Vec<String> {
     let level = |command| match command {
         Command::Enqueue(JobSpec {
-            work: Work::Verify { level, .. },
+            work: Work::Verify(VerifyJob { level, .. }),
             ..
         }) => level,
         other => panic!("{other:?}"),

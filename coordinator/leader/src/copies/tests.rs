@@ -12,6 +12,7 @@ use crate::state::command::{
     CommittedPoint, Copied, FIRST_STORE, Freed, ListSaid, Outcome, PartPut, Placed, StoreSpec, SweepPart, SweepSpec,
     Swept, VaultClaim, VaultOrigin, VaultSpec, WorkerFacts,
 };
+use crate::state::work::{KeysJob, SweepJob};
 use crate::testing::{Acts as _, LIFE, MAIN, Story, examined, item_id};
 
 const FOLLOWER: u16 = 1;
@@ -154,7 +155,7 @@ impl Lead {
 
     /// A part of a cycle is done.
     fn sweeps(&mut self, begin: u64, part: SweepPart) {
-        let work = Work::Sweep { begin, part };
+        let work = Work::Sweep(SweepJob { begin, part });
         let job = JobSpec::at_once(MAIN, work, self.story.now);
         let job = JobId(self.story.makes(Command::Enqueue(job)));
         let swept = Swept {
@@ -236,11 +237,11 @@ fn a_store_that_takes_nothing_new_gets_changed_keys_all_the_same() {
         change: StoreChange::Drained(true),
     });
     assert_eq!(lead.due(), []);
-    let work = Work::Keys {
+    let work = Work::Keys(KeysJob {
         revision: String::from("keys/00000002"),
         what: String::from("remove key slot people"),
         key: Vec::new(),
-    };
+    });
     let job = JobSpec::at_once(MAIN, work, lead.story.now);
     let job = JobId(lead.story.makes(Command::Enqueue(job)));
     let counts = Counts::default();

@@ -12,6 +12,7 @@ use crate::state::command::{
 use crate::state::entry::Actor;
 use crate::state::reply::Reply;
 use crate::state::table::looks;
+use crate::state::work::{BackupJob, RestoreJob, VerifyJob};
 use crate::testing::{Acts, LIFE, MAIN, Story, item_spec, serves};
 use tresor_testkit::random::{Random, for_seeds};
 
@@ -122,7 +123,7 @@ fn spec(random: &mut Random, name: &str, vault: VaultId) -> ItemSpec {
 
 /// Writes all disks of a point to a folder of a worker.
 fn restore(point: PointId, host: &str, folder: &str) -> Work {
-    Work::Restore {
+    Work::Restore(RestoreJob {
         point,
         host: host.to_owned(),
         target: RestoreTarget {
@@ -132,7 +133,7 @@ fn restore(point: PointId, host: &str, folder: &str) -> Work {
             overwrite: false,
             in_place: false,
         },
-    }
+    })
 }
 
 #[test]
@@ -144,10 +145,10 @@ fn a_restore_goes_before_all_backups_that_wait_whatever_their_priority() {
         priority: 1000,
         ..JobSpec::at_once(
             MAIN,
-            Work::Backup {
+            Work::Backup(BackupJob {
                 item: db,
                 keep_until: None,
-            },
+            }),
             story.now,
         )
     };
@@ -194,7 +195,7 @@ fn the_choice_is_the_one_that_a_look_at_all_jobs_makes() {
                         Actor::Cluster,
                         Command::Enqueue(JobSpec {
                             vault,
-                            work: Work::Backup { item, keep_until: None },
+                            work: Work::Backup(BackupJob { item, keep_until: None }),
                             priority: random.below(2) as i32,
                             not_before: now.plus(random.below(4) as i64 * 1000 - 2000),
                             occurrence: random.one_in(2).then(|| now.plus(step)),
@@ -365,10 +366,10 @@ fn backups_wait_for_the_owners_of_the_index_and_other_jobs_do_not() {
     let backup = story.queues(item, MAIN);
     let verify = JobId(story.makes(Command::Enqueue(JobSpec {
         vault: MAIN,
-        work: Work::Verify {
+        work: Work::Verify(VerifyJob {
             point: None,
             level: String::from("names"),
-        },
+        }),
         priority: 0,
         not_before: story.now,
         occurrence: None,
@@ -411,10 +412,10 @@ fn a_verify_is_one_of_the_jobs_of_its_host_and_has_no_share_of_its_disks() {
     let (mut story, _, mut plans, workers) = story();
     let verify = JobSpec {
         vault: MAIN,
-        work: Work::Verify {
+        work: Work::Verify(VerifyJob {
             point: None,
             level: String::from("names"),
-        },
+        }),
         priority: 0,
         not_before: story.now,
         occurrence: None,

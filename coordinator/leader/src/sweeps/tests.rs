@@ -11,6 +11,7 @@ use crate::state::UNDO_MS;
 use crate::state::command::{Completion, Failure, Freed, ListSaid, Outcome, Struck, Swept};
 use crate::state::entry::Actor;
 use crate::state::reply::Reply;
+use crate::state::work::SweepJob;
 use crate::testing::{Acts, LIFE, MAIN, Story, item_id, serves};
 use tresor_testkit::random::{Random, for_seeds};
 
@@ -95,7 +96,7 @@ impl Lead {
     fn parts(&self) -> Vec<(JobId, u64, SweepPart)> {
         let state = &self.story.state;
         let part = |id: JobId| match state.jobs().get(&id)?.spec.work {
-            Work::Sweep { begin, part } => Some((id, begin, part)),
+            Work::Sweep(SweepJob { begin, part }) => Some((id, begin, part)),
             _ => None,
         };
         state.open_jobs().filter_map(part).collect()
@@ -622,6 +623,6 @@ fn two_leaders_that_want_the_same_begin_one_cycle_and_one_job_for_each_part() {
     }
     let state = &lead.story.state;
     let parts = state.jobs().values();
-    let parts = parts.filter(|job| matches!(job.spec.work, Work::Sweep { .. }));
+    let parts = parts.filter(|job| matches!(job.spec.work, Work::Sweep(_)));
     assert_eq!(parts.count(), 1);
 }

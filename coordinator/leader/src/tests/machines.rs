@@ -7,6 +7,7 @@ use crate::inventory::{Doing, SETTLED_MS, Seen};
 use crate::pass::due_groups;
 use crate::state::command::{MachineAt, MachineSpec, Together};
 use crate::state::groups::TOGETHER_MAX;
+use crate::state::work::{BackupJob, GroupBackupJob};
 use crate::testing::item_spec;
 
 impl World {
@@ -122,19 +123,19 @@ fn machines_of_a_host_are_one_job_and_all_jobs_of_a_group_share_a_moment() {
     let due = world.groups();
     let works = works(&due);
     let [
-        Work::Together {
+        Work::Together(GroupBackupJob {
             items: here,
             moment,
             jobs: 2,
             ..
-        },
-        Work::Together {
+        }),
+        Work::Together(GroupBackupJob {
             items: there,
             moment: same,
             jobs: 2,
             ..
-        },
-        Work::Backup { item: unseen, .. },
+        }),
+        Work::Backup(BackupJob { item: unseen, .. }),
     ] = works.as_slice()
     else {
         panic!("{works:?}");
@@ -160,7 +161,7 @@ fn each_occurrence_has_a_moment_of_its_own() {
     for now in ["2026-03-03T02:00:00Z", "2026-03-03T02:00:01Z", "2026-03-04T02:00:00Z"] {
         world.now = at(now);
         let works = works(&world.groups());
-        let [Work::Together { moment, jobs: 1, .. }] = works.as_slice() else {
+        let [Work::Together(GroupBackupJob { moment, jobs: 1, .. })] = works.as_slice() else {
             panic!("{works:?}");
         };
         moments.insert(*moment);
@@ -181,7 +182,7 @@ fn a_machine_whose_last_backup_still_runs_is_not_waited_for() {
     let due = world.groups();
     let begun = works(&due);
     assert!(
-        matches!(begun.as_slice(), [Work::Together { items: of, .. }] if *of == items[..2]),
+        matches!(begun.as_slice(), [Work::Together(GroupBackupJob { items: of, .. })] if *of == items[..2]),
         "{begun:?}"
     );
     world.all(due);
@@ -193,7 +194,7 @@ fn a_machine_whose_last_backup_still_runs_is_not_waited_for() {
     });
     let late = works(&world.groups());
     assert!(
-        matches!(late.as_slice(), [Work::Backup { item, .. }] if *item == items[2]),
+        matches!(late.as_slice(), [Work::Backup(BackupJob { item, .. })] if *item == items[2]),
         "{late:?}"
     );
 }
@@ -234,7 +235,7 @@ fn a_qemu_without_libvirt_belongs_to_the_group_of_its_host() {
     world.now = at("2026-03-03T02:00:00Z");
     let works = works(&world.groups());
     assert!(
-        matches!(works.as_slice(), [Work::Together { items, jobs: 1, .. }] if *items == [seen, bare]),
+        matches!(works.as_slice(), [Work::Together(GroupBackupJob { items, jobs: 1, .. })] if *items == [seen, bare]),
         "{works:?}"
     );
 }
@@ -249,7 +250,7 @@ fn all_machines_of_a_home_are_one_job_whether_its_worker_has_told_of_them_or_not
     world.now = at("2026-03-03T02:00:00Z");
     let works = works(&world.groups());
     assert!(
-        matches!(works.as_slice(), [Work::Together { items, jobs: 1, .. }] if *items == both),
+        matches!(works.as_slice(), [Work::Together(GroupBackupJob { items, jobs: 1, .. })] if *items == both),
         "{works:?}"
     );
 }

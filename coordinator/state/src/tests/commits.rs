@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::rows::JobState;
+use crate::work::{BackupJob, VerifyJob};
 
 /// A bitmap with these slots.
 fn slots(numbers: &[u16]) -> Vec<u8> {
@@ -255,10 +256,10 @@ fn only_who_looked_at_everything_says_that_a_point_is_harmed_no_more() {
     };
     let verify = |bench: &mut Bench, point: Option<u64>, level: &str| {
         let job = bench.queue(JobSpec {
-            work: Work::Verify {
+            work: Work::Verify(VerifyJob {
                 point: point.map(point_id),
                 level: level.to_owned(),
-            },
+            }),
             ..verify_of(None)
         });
         bench.lease(job, worker)
@@ -413,10 +414,10 @@ fn a_point_keeps_until_when_its_job_said() {
     let (mut bench, worker) = Bench::ready();
     let until = bench.now.plus(90 * DAY);
     let job = bench.queue(JobSpec {
-        work: Work::Backup {
+        work: Work::Backup(BackupJob {
             item: ITEM,
             keep_until: Some(until),
-        },
+        }),
         ..backup_of(ITEM)
     });
     let leased = bench.lease(job, worker);

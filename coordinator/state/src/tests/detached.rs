@@ -1,16 +1,17 @@
 //! Jobs that workers do apart: they need no permit, and their points stay.
 
 use super::*;
+use crate::work::ServeJob;
 use crate::{APART_MAX, UNDO_MS};
 
 fn serve() -> JobSpec {
     JobSpec {
-        work: Work::Serve {
+        work: Work::Serve(ServeJob {
             point: point_id(1),
             host: String::from("w1"),
             disks: Vec::new(),
             listen: String::new(),
-        },
+        }),
         ..backup_of(ITEM)
     }
 }

@@ -4,6 +4,7 @@ use super::samples::{Dice, KINDS};
 use super::*;
 use crate::entry::ENTRY_FORM;
 use crate::error::{EntryError, LoadError};
+use crate::work::KeysJob;
 use proptest::prelude::*;
 
 #[test]
@@ -44,11 +45,11 @@ fn a_change_of_keys_needs_a_form_that_every_member_knows_and_other_jobs_do_not()
         assert_eq!(Entry::decode(&bytes), Ok(entry));
         bytes[0]
     };
-    let keys = Work::Keys {
+    let keys = Work::Keys(KeysJob {
         revision: String::from("keys/00000002"),
         what: String::from("add key slot people"),
         key: Vec::new(),
-    };
+    });
     assert_eq!((form(keys), form(Work::Catalogue)), (4, 1));
 }
 

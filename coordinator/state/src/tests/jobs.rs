@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::rows::JobState;
+use crate::work::{RestoreJob, VerifyJob};
 
 fn scheduled(occurrence: i64) -> JobSpec {
     JobSpec {
@@ -95,10 +96,10 @@ fn nothing_but_its_claim_is_done_in_a_vault_that_is_not_ready() {
     bench.does(Command::AddVault(vault_spec(vault, "archive")));
     for work in [
         Work::Catalogue,
-        Work::Verify {
+        Work::Verify(VerifyJob {
             point: None,
             level: String::from("names"),
-        },
+        }),
     ] {
         let spec = JobSpec {
             vault,
@@ -130,7 +131,7 @@ fn two_restores_to_one_place_are_one_too_many_however_the_place_is_written() {
 fn a_restore_that_makes_no_sense_is_refused() {
     let (mut bench, _) = Bench::with_points(1);
     let both = |spec: &mut JobSpec| {
-        if let Work::Restore { target, .. } = &mut spec.work {
+        if let Work::Restore(RestoreJob { target, .. }) = &mut spec.work {
             target.overwrite = true;
             target.in_place = true;
         }
@@ -342,10 +343,10 @@ fn an_unknown_level_of_verifying_is_refused() {
     let (mut bench, _) = Bench::ready();
     for level in ["", "everything"] {
         let spec = JobSpec {
-            work: Work::Verify {
+            work: Work::Verify(VerifyJob {
                 point: None,
                 level: level.to_owned(),
-            },
+            }),
             ..backup_of(ITEM)
         };
         assert!(matches!(

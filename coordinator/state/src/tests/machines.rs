@@ -4,6 +4,7 @@ use tresor_vocabulary::ids::MachineId;
 
 use super::*;
 use crate::rules::RuleSpec;
+use crate::work::{GroupBackupJob, MachineRestoreJob};
 
 const WEB: MachineId = MachineId([0x51; 16]);
 const DB: MachineId = MachineId([0x52; 16]);
@@ -58,12 +59,12 @@ fn done(made: Vec<MachinePoint>) -> MachinesDone {
 
 fn together(items: &[u64]) -> JobSpec {
     JobSpec {
-        work: Work::Together {
+        work: Work::Together(GroupBackupJob {
             items: items.iter().map(|item| item_id(*item)).collect(),
             moment: 77,
             jobs: 2,
             made: Vec::new(),
-        },
+        }),
         ..backup_of(ITEM)
     }
 }
@@ -208,7 +209,7 @@ fn a_job_of_several_machines_writes_and_a_deletion_lets_the_restore_of_a_machine
         bench.does(Command::Unprotect { item });
     }
     let restore = JobSpec {
-        work: Work::RestoreMachine {
+        work: Work::RestoreMachine(MachineRestoreJob {
             point: point_id(1),
             host: String::from("w1"),
             target: RestoreTarget {
@@ -224,7 +225,7 @@ fn a_job_of_several_machines_writes_and_a_deletion_lets_the_restore_of_a_machine
                 networks: BTreeMap::new(),
                 start: false,
             },
-        },
+        }),
         ..backup_of(ITEM)
     };
     let job = bench.queue(restore);
@@ -385,9 +386,9 @@ fn a_job_goes_on_with_the_machines_that_failed_and_has_a_moment_of_its_own_then(
     bench.completes(leased, Outcome::Machines(report));
     assert_eq!(bench.state.newest_point(item_id(1)), Some(point_id(1)));
     let row = bench.state.jobs().get(&job).unwrap();
-    let Work::Together {
+    let Work::Together(GroupBackupJob {
         items, moment, jobs, ..
-    } = &row.spec.work
+    }) = &row.spec.work
     else {
         panic!("{row:?}")
     };

@@ -52,6 +52,7 @@ use super::entry::{Actor, Entry, IdempotencyKey, Time};
 use super::reply::{Refusal, Reply};
 use super::rows::JobState;
 use super::table::RowChange;
+use crate::work::{BackupJob, RestoreJob, VerifyJob};
 
 const VAULT: VaultId = VaultId([1; 16]);
 const POLICY: PolicyId = PolicyId([2; 16]);
@@ -212,7 +213,7 @@ fn failure(kind: failure::Kind) -> Failure {
 fn backup_of(item: ItemId) -> JobSpec {
     JobSpec {
         vault: VAULT,
-        work: Work::Backup { item, keep_until: None },
+        work: Work::Backup(BackupJob { item, keep_until: None }),
         priority: 0,
         not_before: Time(0),
         occurrence: None,
@@ -221,7 +222,7 @@ fn backup_of(item: ItemId) -> JobSpec {
 
 fn restore_of(point: PointId, host: &str, path: &str) -> JobSpec {
     JobSpec {
-        work: Work::Restore {
+        work: Work::Restore(RestoreJob {
             point,
             host: host.to_owned(),
             target: RestoreTarget {
@@ -231,17 +232,17 @@ fn restore_of(point: PointId, host: &str, path: &str) -> JobSpec {
                 overwrite: false,
                 in_place: false,
             },
-        },
+        }),
         ..backup_of(ITEM)
     }
 }
 
 fn verify_of(point: Option<PointId>) -> JobSpec {
     JobSpec {
-        work: Work::Verify {
+        work: Work::Verify(VerifyJob {
             point,
             level: String::from("contents"),
-        },
+        }),
         ..backup_of(ITEM)
     }
 }

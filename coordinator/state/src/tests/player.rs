@@ -8,6 +8,7 @@ use super::samples::{Dice, KINDS};
 use super::*;
 use crate::channels::{SendOutcome, Telling, Told, ToldOf};
 use crate::limits::{LimitRates, LimitRule, LimitSubject};
+use crate::work::{BackupJob, FilesJob, GroupBackupJob, StoreJob, SweepJob};
 use tresor_vocabulary::ids::TokenId;
 
 /// Lives, ids and names are few, so that commands meet.
@@ -207,10 +208,10 @@ impl Player {
         let vault = self.vault();
         let spec = match self.dice.below(11) {
             10 => JobSpec {
-                work: Work::Files {
+                work: Work::Files(FilesJob {
                     point: self.point(),
                     host: String::from("w1"),
-                },
+                }),
                 ..catalogue()
             },
             0..6 => self.idle_item().map_or_else(catalogue, backup_of),
@@ -246,9 +247,13 @@ impl Player {
     fn outcome(&mut self, job: JobId) -> Outcome {
         let work = self.bench.state.jobs().get(&job).map(|job| job.spec.work.clone());
         match work {
-            Some(Work::Together { items, moment, .. }) => Outcome::Machines(self.machines_done(&items, moment)),
-            Some(Work::Backup { item, .. }) if self.dice.one_in(8) => Outcome::Machines(self.machines_done(&[item], 0)),
-            Some(Work::Backup { .. }) => {
+            Some(Work::Together(GroupBackupJob { items, moment, .. })) => {
+                Outcome::Machines(self.machines_done(&items, moment))
+            }
+            Some(Work::Backup(BackupJob { item, .. })) if self.dice.one_in(8) => {
+                Outcome::Machines(self.machines_done(&[item], 0))
+            }
+            Some(Work::Backup(_)) => {
                 // Workers draw ids at random. So nobody makes a point again that is gone.
                 let (state, newest) = (&self.bench.state, point_id(self.points_made));
                 let is_there = state.points().contains(&newest) || state.given_up().contains(&newest);
@@ -267,7 +272,7 @@ impl Player {
                     .plus(self.dice.below(2_000_000).cast_signed() - 1_000_000);
                 Outcome::Backup(point)
             }
-            Some(Work::Verify { .. }) if self.dice.one_in(2) => Outcome::Examined(Examination {
+            Some(Work::Verify(_)) if self.dice.one_in(2) => Outcome::Examined(Examination {
                 counts: counts(0),
                 harmed: if self.dice.one_in(3) { self.points() } else { Vec::new() },
                 findings: self.dice.below(2),
@@ -275,7 +280,7 @@ impl Player {
                 damage: super::verify_results::damage(&[u32::from(self.dice.one_in(2))]),
                 damage_is_all: self.dice.one_in(2),
             }),
-            Some(Work::Verify { .. }) => Outcome::Verified {
+            Some(Work::Verify(_)) => Outcome::Verified {
                 counts: counts(0),
                 harmed: if self.dice.one_in(3) { self.points() } else { Vec::new() },
                 findings: 1,
@@ -283,8 +288,8 @@ impl Player {
             },
             Some(Work::Claim) if self.dice.one_in(4) => self.adoption(),
             Some(Work::Claim) => Outcome::Claimed(claim(1 + self.dice.below(5))),
-            Some(Work::Sweep { part, .. }) => self.swept(part),
-            Some(Work::Store { task, .. }) => self.seen_to(task),
+            Some(Work::Sweep(SweepJob { part, .. })) => self.swept(part),
+            Some(Work::Store(StoreJob { task, .. })) => self.seen_to(task),
             _ => Outcome::Done { counts: counts(3) },
         }
     }

@@ -1,6 +1,7 @@
 //! Points: hidden, shown again, held, given up, adopted.
 
 use super::*;
+use crate::work::BackupJob;
 
 fn hold(point: PointId) -> Command {
     Command::Hold {
@@ -86,10 +87,10 @@ fn a_pinned_point_can_be_hidden_and_is_not_given_up() {
 fn retention_hides_neither_the_newest_nor_the_held_nor_what_is_kept() {
     let (mut bench, worker) = Bench::with_points(1);
     let job = bench.queue(JobSpec {
-        work: Work::Backup {
+        work: Work::Backup(BackupJob {
             item: ITEM,
             keep_until: Some(bench.now.plus(30 * DAY)),
-        },
+        }),
         ..backup_of(ITEM)
     });
     let leased = bench.lease(job, worker);

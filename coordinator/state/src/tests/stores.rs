@@ -7,6 +7,7 @@ mod left_out;
 use super::*;
 use crate::backlog::Behind;
 use crate::stores::{Store, Stores};
+use crate::work::StoreJob;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 
 pub(super) const SECOND_STORE: u16 = 1;
@@ -35,7 +36,7 @@ pub(super) fn placed(whole_in: &[u16]) -> Placed {
 
 pub(super) fn job_in(store: u16, task: StoreTask) -> JobSpec {
     JobSpec {
-        work: Work::Store { store, task },
+        work: Work::Store(StoreJob { store, task }),
         ..backup_of(ITEM)
     }
 }
@@ -471,7 +472,7 @@ fn a_vault_goes_on_in_a_store_in_doubt_if_all_others_are_lost() {
     assert!(bench.stores().is_alone() && bench.store(SECOND_STORE).counts());
     assert!(bench.state.points().contains(&point_id(1)));
     let jobs = bench.state.open_jobs().filter_map(|job| bench.state.jobs().get(&job));
-    let verifies = jobs.filter(|job| matches!(job.spec.work, Work::Verify { .. }));
+    let verifies = jobs.filter(|job| matches!(job.spec.work, Work::Verify(_)));
     assert_eq!(verifies.count(), 1, "it says what the store lacks");
     bench.back_up(ITEM, worker, point_id(3));
 }

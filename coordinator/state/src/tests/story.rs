@@ -20,6 +20,7 @@ use super::*;
 use crate::channels::{SendOutcome, Telling, Told, ToldOf};
 use crate::limits::{LimitRates, LimitRule, LimitSubject};
 use crate::rules::RuleSpec;
+use crate::work::{BackupJob, GroupBackupJob, MachineRestoreJob};
 
 /// The entries of a cluster in which every kind of command of the first three forms was taken, and the cluster. Every table that they write has a row in the
 /// end.
@@ -181,10 +182,10 @@ pub(super) fn story() -> (Vec<Entry>, Bench) {
     // A commit that rests on a slot, of a scheduled backup that is kept.
     let occurrence = bench.now;
     let job = bench.queue(JobSpec {
-        work: Work::Backup {
+        work: Work::Backup(BackupJob {
             item: ITEM,
             keep_until: Some(bench.now.plus(90 * DAY)),
-        },
+        }),
         priority: 7,
         occurrence: Some(occurrence),
         ..backup_of(ITEM)
@@ -528,12 +529,12 @@ pub(super) fn machines() -> (Vec<Entry>, Bench) {
     }
     // One of two machines has a point at first, and the job goes on with the other one.
     let job = bench.queue(JobSpec {
-        work: Work::Together {
+        work: Work::Together(GroupBackupJob {
             items: vec![item_id(71), item_id(72)],
             moment: 7,
             jobs: 1,
             made: Vec::new(),
-        },
+        }),
         ..backup_of(ITEM)
     });
     for (made, failed) in [(1, Some(2)), (2, None)] {
@@ -560,7 +561,7 @@ pub(super) fn machines() -> (Vec<Entry>, Bench) {
         bench.completes(leased, Outcome::Machines(done));
     }
     let job = bench.queue(JobSpec {
-        work: Work::RestoreMachine {
+        work: Work::RestoreMachine(MachineRestoreJob {
             point: point_id(71),
             host: String::from("w1"),
             target: RestoreTarget {
@@ -576,7 +577,7 @@ pub(super) fn machines() -> (Vec<Entry>, Bench) {
                 networks: BTreeMap::from([(String::from("lan"), String::from("test"))]),
                 start: true,
             },
-        },
+        }),
         ..backup_of(ITEM)
     });
     let leased = bench.lease(job, worker);

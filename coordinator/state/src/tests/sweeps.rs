@@ -3,6 +3,7 @@
 use super::*;
 use crate::rows::Session;
 use crate::sweeps::{Cycle, Sweep};
+use crate::work::SweepJob;
 use tresor_proto::damage::{Damage, FrameAt, Span};
 
 /// What a worker says at the end of a part.
@@ -33,7 +34,7 @@ pub(super) fn swept(part: SweepPart) -> Outcome {
 
 pub(super) fn part_of(begin: u64, part: SweepPart) -> JobSpec {
     JobSpec {
-        work: Work::Sweep { begin, part },
+        work: Work::Sweep(SweepJob { begin, part }),
         ..backup_of(ITEM)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::rows::VaultState;
+use crate::work::KeysJob;
 
 const OTHER: VaultId = VaultId([8; 16]);
 
@@ -58,11 +59,11 @@ fn names_ids_and_places_of_vaults_are_each_one_vaults() {
 fn the_log_has_the_key_of_a_homes_new_key_file_when_the_vault_trusts_that_file() {
     let (mut bench, worker) = Bench::ready();
     let keys = |key: &[u8]| JobSpec {
-        work: Work::Keys {
+        work: Work::Keys(KeysJob {
             revision: String::from("keys/00000002"),
             what: String::from("rotate key slot home"),
             key: key.to_vec(),
-        },
+        }),
         ..catalogue()
     };
     let known = |bench: &Bench| bench.state.vaults().get(&VAULT).unwrap().spec.key.clone();

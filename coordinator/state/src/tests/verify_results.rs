@@ -4,6 +4,7 @@ use tresor_proto::damage::{Damage, FrameAt, Span};
 use tresor_vocabulary::level::Level;
 
 use super::*;
+use crate::work::VerifyJob;
 
 pub(super) fn frame(pack: u32) -> Span {
     Span::of_frame(FrameAt {
@@ -22,10 +23,10 @@ pub(super) fn damage(packs: &[u32]) -> Damage {
 /// A verify of all of the vault, or of a point, that runs.
 fn begins(bench: &mut Bench, worker: WorkerId, point: Option<PointId>, level: Level) -> Leased {
     let job = bench.queue(JobSpec {
-        work: Work::Verify {
+        work: Work::Verify(VerifyJob {
             point,
             level: level.word().to_owned(),
-        },
+        }),
         ..verify_of(None)
     });
     bench.lease(job, worker)

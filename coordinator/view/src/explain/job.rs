@@ -10,9 +10,9 @@ use crate::lead::placement::{Unfit, Waiting, explain};
 use crate::lead::presence::LastHeard;
 use crate::lead::relays::relays;
 use crate::policy::span_in_words;
-use crate::state::command::{StoreTask, SweepPart, Work};
 use crate::state::entry::Time;
 use crate::state::rows::{Attempt, Job, JobState};
+use crate::state::work::Names;
 use crate::state::{State, logs};
 use crate::status::Seen;
 
@@ -23,79 +23,20 @@ const WORKERS_NAMED: usize = 10;
 
 /// What a job does, in words.
 fn what(state: &State, id: JobId, job: &Job) -> String {
-    let vault = convert::vault_name(state, job.spec.vault);
-    let item =
-        || convert::item_of(state, job).map_or_else(|| String::from("?"), |item| convert::item_name(state, item));
-    let does = match &job.spec.work {
-        Work::Backup { .. } => format!("backs up {} into vault {vault}", item()),
-        Work::Together { .. } => {
-            let items = convert::items_text(state, &job.spec.work.all_items());
-            format!("backs up {items} into vault {vault}")
-        }
-        Work::Restore { point, host, target } => {
-            format!("restores point {point} of {} to {host}:{}", item(), target.path)
-        }
-        Work::RestoreMachine {
-            point,
-            host,
-            target,
-            machine,
-        } => format!(
-            "restores point {point} of {} to {host}:{}, and defines machine {} there",
-            item(),
-            target.path,
-            shown(&machine.name)
-        ),
-        Work::StartMachine {
-            point,
-            host,
-            target,
-            machine,
-        } => format!(
-            "starts machine {} on {host} from point {point} of {}, and writes its disks to {} while it runs",
-            shown(&machine.name),
-            item(),
-            target.path
-        ),
-        Work::Serve { point, host, .. } => format!("serves point {point} of {} on {host}", item()),
-        Work::Files { point, host } => format!("reads files of point {point} of {} on {host}", item()),
-        Work::Verify {
-            point: Some(point),
-            level,
-        } => format!("verifies the {level} of point {point} of {}", item()),
-        Work::Verify { point: None, level } => format!("verifies the {level} of vault {vault}"),
-        Work::Claim => format!("makes or claims vault {vault}"),
-        Work::Catalogue => format!("writes the catalogue of vault {vault}"),
-        Work::Delete => format!("deletes the data of vault {vault}"),
-        Work::Keys { what, .. } => format!("changes the keys of vault {vault}: {what}"),
-        Work::Sweep { part, .. } => format!("{} vault {vault}", sweep_text(*part)),
-        Work::Store { store, task } => {
-            let row = state.stores().get(&job.spec.vault);
-            let url = row
-                .and_then(|row| row.stores.get(store))
-                .map(|store| store.url.as_str());
-            let does = match task {
-                StoreTask::Copy => "copies what is missing to",
-                StoreTask::Verify(_) => "verifies",
-                StoreTask::Test => "tests whether a point can be restored from",
-                StoreTask::Empty => "deletes the data in",
-                StoreTask::Check => "checks which points can be restored from",
-            };
-            format!("{does} store {} of vault {vault}", shown(url.unwrap_or("?")))
-        }
+    let items = job.spec.work.all_items();
+    let item = match convert::item_of(state, job) {
+        Some(item) => convert::item_name(state, item),
+        None if items.is_empty() => String::from("?"),
+        None => convert::items_text(state, &items),
     };
+    let names = Names {
+        vault_id: job.spec.vault,
+        vault: convert::vault_name(state, job.spec.vault),
+        item,
+        shorten: shown,
+    };
+    let does = job.spec.work.kind().describe(state, &names);
     format!("job {id} {does}; it is {}", convert::job_state_text(job.state))
-}
-
-fn sweep_text(part: SweepPart) -> &'static str {
-    match part {
-        SweepPart::Alone => "finds what nobody needs any more in",
-        SweepPart::Names => "reads the names of all packs of",
-        SweepPart::Mark { .. } => "marks what points need in",
-        SweepPart::Move { .. } => "moves what is still needed of packs that go from",
-        SweepPart::List => "lists the packs that can go from",
-        SweepPart::Delete => "deletes what nobody needs any more from",
-    }
 }
 
 pub fn explain_job(seen: Seen<'_>, id: JobId) -> Result<Explanation, RequestError> {

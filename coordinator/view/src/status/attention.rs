@@ -14,6 +14,7 @@ use crate::policy::span_in_words;
 use crate::state::command::{VaultOrigin, Work};
 use crate::state::entry::Time;
 use crate::state::rows::{JobState, VaultState};
+use crate::state::work::InstantRestoreJob;
 use crate::state::{FOUNDED_AGAIN, ITEMS_MAX, POINTS_MAX, State};
 
 /// How long a vault may take to be made, milliseconds: its job takes seconds once a worker has it.
@@ -375,7 +376,7 @@ fn hosts_away(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
 fn machines(seen: Seen<'_>, said: &mut Vec<String>) {
     let jobs = seen.state.open_jobs();
     for (id, job) in jobs.filter_map(|id| Some((id, seen.state.jobs().get(&id)?))) {
-        let Work::StartMachine { host, machine, .. } = &job.spec.work else {
+        let Work::StartMachine(InstantRestoreJob { host, machine, .. }) = &job.spec.work else {
             continue;
         };
         let failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());

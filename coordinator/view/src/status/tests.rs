@@ -8,6 +8,7 @@ use crate::state::command::{
 };
 use crate::state::entry::Actor;
 use crate::state::reply::Reply;
+use crate::state::work::{BackupJob, InstantRestoreJob, VerifyJob};
 use crate::testing::{Acts, LIFE, MAIN, Story, at, item_id, item_spec};
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
@@ -193,7 +194,7 @@ fn a_machine_that_cannot_go_on_without_its_point_is_told() {
     let mut story = story();
     let web = story.protect("web", Some(DAILY));
     let point = story.backs_up(web);
-    let work = Work::StartMachine {
+    let work = Work::StartMachine(InstantRestoreJob {
         point,
         host: String::from("w1"),
         target: RestoreTarget {
@@ -209,7 +210,7 @@ fn a_machine_that_cannot_go_on_without_its_point_is_told() {
             networks: BTreeMap::new(),
             start: true,
         },
-    };
+    });
     let spec = JobSpec::at_once(MAIN, work, story.now);
     let Reply::Made(job) = story.does(Command::Enqueue(spec)) else {
         panic!("a job is made");
@@ -479,10 +480,10 @@ fn a_job_that_waits_for_its_backup_window_needs_nobody() {
     story.now = at("2026-11-21T05:50:00Z");
     story.does(Command::Enqueue(JobSpec {
         vault: MAIN,
-        work: Work::Backup {
+        work: Work::Backup(BackupJob {
             item: web,
             keep_until: None,
-        },
+        }),
         priority: 0,
         not_before: story.now,
         occurrence: Some(story.now),
@@ -545,10 +546,10 @@ fn what_a_verify_found_and_a_certificate_that_is_not_renewed_are_told() {
             story,
             Command::Enqueue(JobSpec {
                 vault: MAIN,
-                work: Work::Verify {
+                work: Work::Verify(VerifyJob {
                     point: None,
                     level: String::from("all"),
-                },
+                }),
                 priority: 0,
                 not_before: story.now,
                 occurrence: None,

@@ -65,6 +65,7 @@ mod tests {
     use crate::lead::plans::Plans;
     use crate::lead::presence::Presence;
     use crate::state::command::{Command, JobSpec, Outcome, RestoreTarget, Work};
+    use crate::state::work::RestoreJob;
     use crate::testing::{Acts, LIFE, MAIN, Story};
 
     /// A leader that has heard of its worker just now.
@@ -104,7 +105,7 @@ mod tests {
         }
 
         fn restores(&mut self, path: &str) -> JobId {
-            let work = Work::Restore {
+            let work = Work::Restore(RestoreJob {
                 point: self.point,
                 host: String::from("w1"),
                 target: RestoreTarget {
@@ -114,7 +115,7 @@ mod tests {
                     overwrite: false,
                     in_place: true,
                 },
-            };
+            });
             let job = JobSpec::at_once(MAIN, work, self.story.now);
             JobId(self.story.makes(Command::Enqueue(job)))
         }

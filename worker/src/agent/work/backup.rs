@@ -12,7 +12,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::consistency::Consistency;
 use tresor_vocabulary::ids::{PointId, WorkerId};
 
-use super::Done;
+use super::{Done, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::paths::source_spec;
@@ -29,6 +29,8 @@ use crate::helpers::{Ask, RemoteHelper};
 use crate::limits::paced_source;
 use crate::slots::Routed;
 use crate::source::{self, SourceSpec};
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("backup", Mode::Fenced);
 
 pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<Done, JobError> {
     let specs = specs(work)?;

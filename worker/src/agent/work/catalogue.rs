@@ -16,7 +16,7 @@ use tresor_storage::{Doing as _, Error};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
-use super::{Done, dates};
+use super::{Done, JobProfile, Mode, dates};
 use crate::agent::asking::Asking;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
@@ -34,6 +34,8 @@ const STATE_BESIDE_MAX: usize = 1 << 20;
 const BESIDE: Duration = Duration::from_secs(60);
 /// Objects that are deleted at once.
 const DELETES_AT_ONCE: usize = 16;
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("catalogue", Mode::Fenced);
 
 pub(super) async fn run(job: &Job, index: u64) -> Result<Done, JobError> {
     let claim = job.claim()?;

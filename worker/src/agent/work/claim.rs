@@ -28,7 +28,7 @@ use tresor_storage::{Doing as _, Error, FormatError};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
-use super::Done;
+use super::{Done, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::{Claimed, FirstSlot, Outcome};
@@ -51,7 +51,15 @@ const BATCH: usize = 500;
 /// How long taking a claim back may take: an attempt that failed is to be reported.
 const WITHDRAWING: Duration = Duration::from_secs(60);
 
+pub(super) const PROFILE: JobProfile = JobProfile::new("claim", Mode::NeedsLease);
+
 pub(super) async fn run(job: &Job, make: Option<&FirstSlot>) -> Result<Done, JobError> {
+    let done = Box::pin(claim(job, make)).await?;
+    Box::pin(job.reports().survey(&job.lease.vault.url)).await;
+    Ok(done)
+}
+
+async fn claim(job: &Job, make: Option<&FirstSlot>) -> Result<Done, JobError> {
     job.enter(Stage::Claiming);
     let (id, url) = (job.lease.id.job, &job.lease.vault.url);
     let opening = job.vaults.opened_for(id, url, make.is_some());

@@ -21,8 +21,8 @@ use tresor_storage::{Doing as _, Error};
 use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::ids::{VaultId, hex};
 
-use super::Done;
 use super::claim::vault_error;
+use super::{Done, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
@@ -34,6 +34,8 @@ const DELETES_IN_FLIGHT: usize = 16;
 const BATCH: usize = 10_000;
 /// All but the claims, in the order of deletion.
 const FOLDERS: [&str; 9] = [POINTS, CATALOGUE, LISTS, CYCLES, INDEX, SLOTS, PACKS, MOVED, KEYS];
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("delete", Mode::NeedsLease);
 
 pub(super) async fn run(job: &Job, is_empty: bool) -> Result<Done, JobError> {
     job.enter(Stage::Deleting);

@@ -11,7 +11,7 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::PointId;
 
-use super::Done;
+use super::{Done, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::detached::FilesWork;
@@ -39,9 +39,11 @@ impl Notes for Trail {
     }
 }
 
+pub(super) const PROFILE: JobProfile = JobProfile::new("files", Mode::Reader);
+
 pub(super) async fn run(job: &Job, work: &FilesWork) -> Result<Done, JobError> {
     // Only workers that others reach get such jobs.
-    job.slots.as_ref().ok_or(JobError::Unable(job.lease.work.name()))?;
+    job.slots.as_ref().ok_or(JobError::Unable(PROFILE.word))?;
     let image = guest_files::image().map_err(WorkerError::from)?;
     let vault = job.open_vault().await?;
     let manifest = read_logged(&vault.vault, work.of.item, work.of.point, &work.of.manifest);

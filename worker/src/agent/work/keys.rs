@@ -13,10 +13,12 @@ use tresor_storage::vault::revisions::put_change;
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
-use super::Done;
+use super::{Done, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("keys", Mode::NeedsLease);
 
 /// There is one attempt, and it stops with its lease. So when the command hears of a failure, nobody writes the revision later.
 pub(super) async fn run(job: &Job, name: &str, revision: &Bytes) -> Result<Done, JobError> {

@@ -19,14 +19,12 @@ mod verify;
 
 use std::collections::BTreeSet;
 
-use tresor_proto::v1;
-use tresor_vocabulary::causes::chain;
+use futures::future::BoxFuture;
+use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
-use tresor_vocabulary::failure::Kind;
 
 use super::job::Job;
 use super::job_error::JobError;
-use super::port::store::StoreTask;
 use super::port::{Outcome, Work};
 
 pub(super) use claim::{vault_error, withdraw_claim};
@@ -48,30 +46,68 @@ pub(super) enum Done {
     Keyed(BTreeSet<u16>),
 }
 
-pub(super) async fn run(job: &Job) -> Result<Done, JobError> {
-    match &job.lease.work {
-        Work::Backup(work) if work.machine.is_some() => Box::pin(machine::run(job, work)).await,
-        Work::Backup(work) => Box::pin(backup::run(job, work)).await,
-        Work::Restore(work) => Box::pin(restore::run(job, work)).await,
-        Work::Verify(work) => Box::pin(verify::run(job, work)).await,
-        Work::Claim { make } => {
-            let done = Box::pin(claim::run(job, make.as_ref())).await?;
-            Box::pin(job.reports().survey(&job.lease.vault.url)).await;
-            Ok(done)
-        }
-        Work::Catalogue { index } => Box::pin(catalogue::run(job, *index)).await,
-        Work::Keys { name, revision } => Box::pin(keys::run(job, name, revision)).await,
-        Work::Delete { is_empty } => Box::pin(delete::run(job, *is_empty)).await,
-        Work::Sweep(work) => Box::pin(sweep::run(job, work)).await,
-        Work::Store(work) => match (Box::pin(store::run(job, work)).await, work.task) {
-            (Err(error), StoreTask::Verify(level)) if error.kind() == Kind::Denied && !level.needs_keys() => {
-                tracing::info!(why = chain(&error), "verifying the store without the vault's key");
-                Box::pin(locked::verify(job, work.store, level)).await
-            }
-            (done, _) => done,
-        },
-        Work::Serve(work) => Box::pin(serve::run(job, work)).await,
-        Work::Files(work) => Box::pin(files::run(job, work)).await,
-        Work::Start(work) => Box::pin(start::run(job, work)).await,
+/// What the agent must know of a kind of job. Each job's file states its own.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct JobProfile {
+    /// The kind in logs and metrics.
+    pub(super) word: &'static str,
+    pub(super) mode: Mode,
+}
+
+/// How an attempt depends on its lease and its worker. The module `lease` has the argument.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// The log refuses the result of a lost lease, so the attempt may go on.
+    Fenced,
+    /// ◆ Nothing refuses a late write or deletion. So the attempt stops when its lease ends by the worker's own clock.
+    NeedsLease,
+    /// The attempt only reads, and needs no permit.
+    Reader,
+    /// The attempt needs no permit, and its process outlives this worker. The next attempt finds that process.
+    Detached,
+}
+
+type Runner<'a> = Box<dyn FnOnce(&'a Job) -> BoxFuture<'a, Result<Done, JobError>> + Send + 'a>;
+
+fn runner<'a, F>(run: impl FnOnce(&'a Job) -> F + Send + 'a) -> Runner<'a>
+where
+    F: Future<Output = Result<Done, JobError>> + Send + 'a,
+{
+    Box::new(|job| Box::pin(run(job)))
+}
+
+/// The table of all kinds.
+fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
+    match work {
+        Work::Backup(work) if work.machine.is_some() => (backup::PROFILE, runner(|job| machine::run(job, work))),
+        Work::Backup(work) => (backup::PROFILE, runner(|job| backup::run(job, work))),
+        Work::Restore(work) => (restore::PROFILE, runner(|job| restore::run(job, work))),
+        Work::Verify(work) => (verify::PROFILE, runner(|job| verify::run(job, work))),
+        Work::Claim { make } => (claim::PROFILE, runner(|job| claim::run(job, make.as_ref()))),
+        Work::Sweep(work) => (sweep::profile(work), runner(|job| sweep::run(job, work))),
+        Work::Store(work) => (store::profile(work), runner(|job| store::run(job, work))),
+        Work::Serve(work) => (serve::PROFILE, runner(|job| serve::run(job, work))),
+        Work::Files(work) => (files::PROFILE, runner(|job| files::run(job, work))),
+        Work::Start(work) => (start::PROFILE, runner(|job| start::run(job, work))),
+        Work::Plain(Message::Catalogue(work)) => (catalogue::PROFILE, runner(|job| catalogue::run(job, work.index))),
+        Work::Plain(Message::Keys(work)) => (keys::PROFILE, runner(|job| keys::run(job, &work.name, &work.revision))),
+        Work::Plain(Message::Delete(work)) => (delete::PROFILE, runner(|job| delete::run(job, work.is_empty))),
+        Work::Plain(_) => (UNKNOWN, runner(|_| async { Err(JobError::Unable(UNKNOWN.word)) })),
     }
+}
+
+const UNKNOWN: JobProfile = JobProfile::new("unknown", Mode::NeedsLease);
+
+impl JobProfile {
+    const fn new(word: &'static str, mode: Mode) -> Self {
+        Self { word, mode }
+    }
+
+    pub(super) fn of(work: &Work) -> Self {
+        kind(work).0
+    }
+}
+
+pub(super) async fn run(job: &Job) -> Result<Done, JobError> {
+    kind(&job.lease.work).1(job).await
 }

@@ -14,7 +14,7 @@ use tresor_storage::vault::VaultReader;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::MachineId;
 
-use super::Done;
+use super::{Done, JobProfile, Mode};
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::paths::{disk_format, host_path};
@@ -53,6 +53,8 @@ pub(in crate::agent) async fn refuse_saved(config: Option<&LiveConfig>, placed: 
     }
     Ok(())
 }
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("restore", Mode::NeedsLease);
 
 /// Restores all disks or none: what was restored of a damaged point would be in the way of the next attempt.
 pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError> {

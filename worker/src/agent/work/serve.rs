@@ -10,7 +10,7 @@ use tresor_proto::v1;
 use tresor_storage::ids::ChunkId;
 use tresor_vocabulary::causes::chain;
 
-use super::Done;
+use super::{Done, JobProfile, Mode};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::join::IDENTITY;
@@ -33,6 +33,8 @@ const SHORT_MAX: u32 = 5;
 const LIFE_MIN: Duration = Duration::from_secs(60);
 /// How often the process is told which workers were removed.
 const LOOK: Duration = Duration::from_secs(30);
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("serve", Mode::Detached);
 
 pub(super) async fn run(job: &Job, work: &ServeWork) -> Result<Done, JobError> {
     let words = job.processes.socket(&(job.lease.id.job, work.of.point));
@@ -199,7 +201,7 @@ impl<'a> PointServer<'a> {
             }
             return Ok(client);
         }
-        let apart = job.apart.as_ref().ok_or(JobError::Unable(job.lease.work.name()))?;
+        let apart = job.apart.as_ref().ok_or(JobError::Unable(PROFILE.word))?;
         let access = self.check().await?;
         let process = self.process();
         job.processes.begin(process)?;

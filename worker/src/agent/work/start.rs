@@ -15,7 +15,7 @@ use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
 
 use super::serve::PointServer;
-use super::{Done, place_of};
+use super::{Done, JobProfile, Mode, place_of};
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
 use crate::agent::port::detached::PointRead;
@@ -54,6 +54,8 @@ struct Start<'a> {
     /// libvirt; none: a person starts the machine.
     libvirt: Option<MachineConfig>,
 }
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("restore", Mode::Detached);
 
 pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError> {
     let start = Start::of(job, work)?;

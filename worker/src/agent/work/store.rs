@@ -13,12 +13,13 @@ use tresor_storage::vault::{Vault, names};
 use tresor_storage::verify::{self, Finding, Options, Scope, Target, plan_marks};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{ItemId, PointId, SessionId};
 use tresor_vocabulary::level::Level;
 use tresor_vocabulary::rule::{Rule, holds};
 
 use super::sweep::told;
-use super::{Done, check, delete, verify as verifying};
+use super::{Done, JobProfile, Mode, check, delete, verify as verifying};
 use crate::agent::asking::Asking;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
@@ -34,7 +35,23 @@ use crate::control::{ControlError, Session};
 use crate::copies::{CopyEngine, CopyError, CopyPort, run_copy};
 use crate::error::{WorkerError, cause};
 
+pub(super) fn profile(work: &StoreWork) -> JobProfile {
+    // ◆ Two copy jobs may copy the same objects, but only one may delete.
+    let reads = matches!(work.task, StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check);
+    JobProfile::new("store", if reads { Mode::Fenced } else { Mode::NeedsLease })
+}
+
 pub(super) async fn run(job: &Job, work: &StoreWork) -> Result<Done, JobError> {
+    match (Box::pin(run_task(job, work)).await, work.task) {
+        (Err(error), StoreTask::Verify(level)) if error.kind() == Kind::Denied && !level.needs_keys() => {
+            tracing::info!(why = chain(&error), "verifying the store without the vault's key");
+            Box::pin(super::locked::verify(job, work.store, level)).await
+        }
+        (done, _) => done,
+    }
+}
+
+async fn run_task(job: &Job, work: &StoreWork) -> Result<Done, JobError> {
     let stores = &job.lease.vault.stores;
     let store = stores.iter().find(|store| store.number == work.store);
     let store = store.ok_or_else(|| JobError::Lease(format!("the vault has no store {}", work.store)))?;

@@ -14,7 +14,7 @@ use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 use tresor_vocabulary::ids::{PointId, SessionId};
 
-use super::{Done, catalogue};
+use super::{Done, JobProfile, Mode, catalogue};
 use crate::agent::asking::Asking;
 use crate::agent::job::Job;
 use crate::agent::job_error::JobError;
@@ -37,6 +37,12 @@ use crate::sweep::{self, Evictor, SweepEngine, SweepPort};
 const FULL: u64 = 100;
 /// Moves may take one of so many free bytes.
 const MOVED_OF_FREE: u64 = 4;
+
+pub(super) fn profile(work: &SweepWork) -> JobProfile {
+    // Another attempt may write a list meanwhile. Only a deletion must not go on.
+    let deletes = work.step == SweepStep::Delete;
+    JobProfile::new("sweep", if deletes { Mode::NeedsLease } else { Mode::Fenced })
+}
 
 /// Does the part. If the store takes no object, packs that no point needs are evicted.
 pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {

@@ -13,7 +13,7 @@ use tresor_vocabulary::counts::{Counts, Requests};
 use tresor_vocabulary::ids::PointId;
 use tresor_vocabulary::level::Level;
 
-use super::Done;
+use super::{Done, JobProfile, Mode};
 use crate::agent::job::{INDEX_PATIENCE, Job};
 use crate::agent::job_error::JobError;
 use crate::agent::port::{Findings, LoggedPoint, Outcome, VerifyWork};
@@ -30,6 +30,8 @@ const FINDINGS_DETAILED: usize = 1000;
 const LINE_MAX: usize = 500;
 /// Harmed points that are reported: what one entry of the log takes.
 const HARMED_MAX: usize = 10_000;
+
+pub(super) const PROFILE: JobProfile = JobProfile::new("verify", Mode::Fenced);
 
 pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<Done, JobError> {
     let level = Level::of(&work.level)

@@ -599,10 +599,7 @@ impl Fake {
                     }
                 });
             }
-            (
-                Outcome::Nothing,
-                Work::Restore(_) | Work::Catalogue { .. } | Work::Keys { .. } | Work::Delete { .. } | Work::Store(_),
-            ) => {}
+            (Outcome::Nothing, Work::Restore(_) | Work::Plain(_) | Work::Store(_)) => {}
             (outcome, work) => panic!("{outcome:?} is not what {work:?} makes"),
         }
         Ok(())

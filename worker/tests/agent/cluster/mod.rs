@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tresor_proto::v1;
 use tresor_storage::backend::{Backend, StoreConfig, open};
 use tresor_storage::chunk::Profile;
 use tresor_storage::keys::{Key, Unlock};
@@ -220,4 +221,12 @@ impl Cluster {
         names.sort();
         names
     }
+}
+
+pub(crate) fn catalogue_job(index: u64) -> Work {
+    Work::Plain(v1::lease::Work::Catalogue(v1::CatalogueWork { index }))
+}
+
+pub(crate) fn delete_job(is_empty: bool) -> Work {
+    Work::Plain(v1::lease::Work::Delete(v1::DeleteWork { is_empty }))
 }

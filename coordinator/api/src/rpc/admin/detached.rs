@@ -16,6 +16,7 @@ use crate::rpc::tickets;
 use crate::state::State;
 use crate::state::command::Work;
 use crate::state::rows::Worker;
+use crate::state::work::{FilesJob, ServeJob};
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
 
@@ -33,12 +34,12 @@ impl Services {
             .enqueue(caller, key, None, 0, |state| {
                 let point = point_named(state, &message.point)?;
                 let worker = resolve::worker(state, &message.host)?;
-                let work = Work::Serve {
+                let work = Work::Serve(ServeJob {
                     point,
                     host: convert::worker_name(state, worker),
                     disks: message.disks,
                     listen: message.listen,
-                };
+                });
                 Ok((vault_of_point(state, point)?, work))
             })
             .await?;
@@ -75,7 +76,7 @@ impl Services {
                             })?,
                         };
                         let host = convert::worker_name(state, worker);
-                        Ok((vault, Work::Files { point, host }))
+                        Ok((vault, Work::Files(FilesJob { point, host })))
                     })
                     .await?;
                 changed!(Job, made)?
@@ -84,7 +85,7 @@ impl Services {
         let job_message = self.job_now(job)?;
         self.handle.read(|state| {
             let row = found(state.jobs().get(&job), "job", job)?;
-            let Work::Files { point, host } = &row.spec.work else {
+            let Work::Files(FilesJob { point, host }) = &row.spec.work else {
                 return Err(Refused::OtherChange);
             };
             let worker = resolve::worker(state, host)?;
@@ -113,7 +114,7 @@ fn opened(state: &State, point: PointId, worker: Option<WorkerId>) -> Option<Job
     jobs.find(|job| {
         let row = state.jobs().get(job).filter(|row| !row.cancel_requested);
         row.is_some_and(|row| match &row.spec.work {
-            Work::Files { point: of, host } => {
+            Work::Files(FilesJob { point: of, host }) => {
                 *of == point && worker.is_none_or(|worker| state.worker_named(host) == Some(worker))
             }
             _ => false,

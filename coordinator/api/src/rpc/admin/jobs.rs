@@ -20,6 +20,7 @@ use crate::security::Permission;
 use crate::state::command::{Command, ItemSpec, RestoreTarget, Work};
 use crate::state::entry::{IdempotencyKey, Time};
 use crate::state::rows::{Attempt, Job, JobState};
+use crate::state::work::{BackupJob, InstantRestoreJob, MachineRestoreJob, RestoreJob, VerifyJob};
 use crate::state::{State, Subject};
 use crate::view::error::found;
 use crate::view::status::has_word;
@@ -108,7 +109,7 @@ impl Services {
                 let item = resolve::protected_item(state, name, vault_name)?;
                 let vault = vault_of_item(state, item)?;
                 let keep_until = fields::future("keep_until", &message.keep_until, self.now(state))?;
-                Ok((vault, Work::Backup { item, keep_until }))
+                Ok((vault, Work::Backup(BackupJob { item, keep_until })))
             })
             .await?;
         self.job_of(made, "backup")
@@ -190,19 +191,19 @@ impl Services {
             let host = convert::worker_name(state, worker);
             let target = target.clone();
             let work = match machine.clone() {
-                Some(machine) if message.start_now => Work::StartMachine {
+                Some(machine) if message.start_now => Work::StartMachine(InstantRestoreJob {
                     point,
                     host,
                     target,
                     machine,
-                },
-                Some(machine) => Work::RestoreMachine {
+                }),
+                Some(machine) => Work::RestoreMachine(MachineRestoreJob {
                     point,
                     host,
                     target,
                     machine,
-                },
-                None => Work::Restore { point, host, target },
+                }),
+                None => Work::Restore(RestoreJob { point, host, target }),
             };
             Ok::<_, Refused>((vault_of_point(state, point)?, work))
         };
@@ -273,7 +274,7 @@ impl Services {
                 if !message.vault.is_empty() && resolve::vault(state, &message.vault)? != vault {
                     return Err(Refused::invalid("vault", "differs from the point's"));
                 }
-                Ok((vault, Work::Verify { point, level }))
+                Ok((vault, Work::Verify(VerifyJob { point, level })))
             })
             .await?;
         self.job_of(made, "verify")
@@ -337,7 +338,7 @@ impl Services {
                         job.spec.work.all_items().contains(&item) || convert::item_of(state, job) == Some(item)
                     })
                     && (message.state.is_empty() || convert::job_state_text(job.state) == message.state)
-                    && (message.kind.is_empty() || convert::work_text(&job.spec.work) == message.kind);
+                    && (message.kind.is_empty() || job.spec.work.profile().word == message.kind);
                 passes.then(|| convert::job(state, id, job, presence.progress(id)))
             });
             let list = v1::ListJobsResponse {
@@ -412,7 +413,7 @@ fn is_about(state: &State, job: &Job, words: &[String]) -> bool {
     texts.extend(workers);
     texts.extend(job.spec.work.host().map(str::to_owned));
     texts.push(convert::vault_name(state, job.spec.vault));
-    texts.push(convert::work_text(&job.spec.work).to_owned());
+    texts.push(job.spec.work.profile().word.to_owned());
     words.iter().all(|word| texts.iter().any(|text| has_word(text, word)))
 }
 

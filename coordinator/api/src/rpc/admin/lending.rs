@@ -15,6 +15,7 @@ use crate::rpc::lent::{NextKeys, Secret};
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::State;
 use crate::state::command::Work;
+use crate::state::work::KeysJob;
 use crate::view::fields;
 
 /// Longest text of a change of keys, bytes.
@@ -70,11 +71,11 @@ impl Services {
             // A worker may ask for the job as soon as the log has it.
             self.lent.keep_next(&name, next);
         }
-        let work = Work::Keys {
+        let work = Work::Keys(KeysJob {
             revision: name.clone(),
             what,
             key: own,
-        };
+        });
         match self.enqueue(caller, key, None, 0, |_| Ok((vault, work))).await {
             Ok(made) => self.job_of(made, "keys"),
             Err(refused) => {

@@ -29,7 +29,7 @@ impl Services {
                 let worker = resolve::worker(state, &message.host)?;
                 let id = vault_of_point(state, point)?;
                 let vault = found(state.vaults().get(&id), "vault", id)?;
-                let restore = lease::restore(state, point, &target);
+                let restore = target.message(state, point);
                 let restore = restore.map_err(|_| Refused::missing("point", &message.point))?;
                 let look = v1::Look {
                     restore: Some(v1::RestoreWork { machine, ..restore }),

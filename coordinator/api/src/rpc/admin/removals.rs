@@ -17,6 +17,7 @@ use crate::rpc::refused::{Answer, Refused};
 use crate::state::command::{Command, StoreFinding, StoreTask, Work};
 use crate::state::entry::{Actor, IdempotencyKey};
 use crate::state::rows::{Job, JobState};
+use crate::state::work::StoreJob;
 use crate::state::{BATCH_MAX, State};
 use crate::view::convert;
 use crate::view::error::found;
@@ -64,7 +65,9 @@ impl Services {
                     return Err(Refused::Checking);
                 }
             }
-            let made = self.enqueue(caller, key, None, 1, |_| Ok((vault, Work::Store { store, task })));
+            let made = self.enqueue(caller, key, None, 1, |_| {
+                Ok((vault, Work::Store(StoreJob { store, task })))
+            });
             queued.insert(store, changed!(Job, made.await?)?);
         }
         for job in queued.values().copied() {

@@ -17,6 +17,7 @@ use crate::state::command::{Command, StoreChange, StoreSpec, StoreTask, Work};
 use crate::state::entry::IdempotencyKey;
 use crate::state::rows::{Job, VaultState};
 use crate::state::stores::{Store, Stores};
+use crate::state::work::StoreJob;
 use crate::view::error::{found, shown};
 use crate::view::{convert, fields, resolve, stores};
 
@@ -316,7 +317,7 @@ impl Services {
         if let Some(job) = self.handle.read(|state| state.open_store_job(vault, store, task)) {
             return self.job_now(job);
         }
-        let what = |_: &State| Ok((vault, Work::Store { store, task }));
+        let what = |_: &State| Ok((vault, Work::Store(StoreJob { store, task })));
         let made = self.enqueue(caller, key, None, 0, what).await?;
         self.job_of(made, "verify")
     }
@@ -452,7 +453,7 @@ pub(super) fn check_deletion(state: &State, vault: VaultId, store: u16) -> Answe
     let row = state.stores().get(&vault);
     let is_known = row.is_some_and(|row| row.stores.contains_key(&store));
     // No other store ever gets this number.
-    let deletes = |job: &Job| job.spec.vault == vault && job.spec.work == Work::Store { store, task };
+    let deletes = |job: &Job| job.spec.vault == vault && job.spec.work == Work::Store(StoreJob { store, task });
     if is_known || state.jobs().values().any(deletes) {
         return Ok(());
     }

@@ -10,6 +10,7 @@ use crate::state::State;
 use crate::state::command::{Command, Failure, Fault, Lifecycle, StoreFinding, StoreTask, Work};
 use crate::state::entry::Actor;
 use crate::state::stores::{FIRST_STORE, Store};
+use crate::state::work::{StoreJob, VerifyJob};
 use crate::view::resolve;
 
 impl AgentService {
@@ -121,14 +122,14 @@ fn suspicion(state: &State, id: JobId, failure: &Failure) -> Option<Command> {
     // If a verify cannot read a store, nobody knows what is there.
     let is_unread = is_loss || matches!(failure.kind, Kind::Retry | Kind::Denied | Kind::Invalid);
     let (store, point) = match &job.spec.work {
-        Work::Store {
+        Work::Store(StoreJob {
             store,
             task: StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check,
-        } if is_unread => (*store, None),
-        Work::Verify { point: None, .. } if is_unread => (main, None),
-        Work::Sweep { .. } if is_loss => (main, None),
+        }) if is_unread => (*store, None),
+        Work::Verify(VerifyJob { point: None, .. }) if is_unread => (main, None),
+        Work::Sweep(_) if is_loss => (main, None),
         // With several stores, copy jobs find out which one it is.
-        Work::Backup { .. } if failure.kind == Kind::Missing && state.stores_of(vault).len() == 1 => (main, None),
+        Work::Backup(_) if failure.kind == Kind::Missing && state.stores_of(vault).len() == 1 => (main, None),
         work if failure.kind == Kind::Corrupt => (main, Some(work.point()?)),
         _ => return None,
     };

@@ -16,6 +16,7 @@ use crate::node::Handle;
 use crate::state::State;
 use crate::state::command::{Command, StoreTask, SweepPart, Work};
 use crate::state::entry::Actor;
+use crate::state::work::{StoreJob, SweepJob};
 use crate::view::catalogue::{Catalogue, Encoder};
 use crate::view::error::found;
 
@@ -43,10 +44,10 @@ impl AgentService {
             let compares_dates = match row.spec.work {
                 Work::Catalogue => true,
                 // Before anything is deleted, the store says which list it is deleted by.
-                Work::Sweep {
+                Work::Sweep(SweepJob {
                     part: SweepPart::Delete,
                     ..
-                } => false,
+                }) => false,
                 _ => return Err(Refused::invalid("id", "is not the lease of a catalogue")),
             };
             Ok((row.spec.vault, attempt.session.0, compares_dates))
@@ -112,30 +113,30 @@ impl AgentService {
                 number: request.number,
                 parts: request.parts,
                 forgotten_before: match work {
-                    Work::Sweep {
+                    Work::Sweep(SweepJob {
                         begin,
                         part: SweepPart::Delete,
-                    } => begin,
+                    }) => begin,
                     _ => u64::MAX,
                 },
                 shown_in: match work {
-                    Work::Store { store, .. } => Some(store),
-                    Work::Sweep {
+                    Work::Store(StoreJob { store, .. }) => Some(store),
+                    Work::Sweep(SweepJob {
                         part: SweepPart::Delete,
                         ..
-                    } => handle.read(|state| state.stores().get(&vault).map(|row| row.main)),
+                    }) => handle.read(|state| state.stores().get(&vault).map(|row| row.main)),
                     _ => None,
                 },
                 whole_in: match work {
-                    Work::Store {
+                    Work::Store(StoreJob {
                         store,
                         task: StoreTask::Verify(_) | StoreTask::Test,
-                    } => Some(store),
+                    }) => Some(store),
                     // Of a store that does not count, the log knows no points. So all are looked for.
-                    Work::Store {
+                    Work::Store(StoreJob {
                         store,
                         task: StoreTask::Check,
-                    } => handle.read(|state| {
+                    }) => handle.read(|state| {
                         state
                             .stores()
                             .get(&vault)?
@@ -148,10 +149,10 @@ impl AgentService {
                 },
                 is_tested: matches!(
                     work,
-                    Work::Store {
+                    Work::Store(StoreJob {
                         task: StoreTask::Test,
                         ..
-                    }
+                    })
                 ),
             };
             let points = all_points(handle.clone(), share);

@@ -11,6 +11,7 @@ use crate::lead::detached::{Standing, standing};
 use crate::state::State;
 use crate::state::command::{Command, Work};
 use crate::state::entry::Actor;
+use crate::state::work::FilesJob;
 use crate::view::fields::line;
 
 /// Longest name of who reads files, bytes.
@@ -75,7 +76,7 @@ impl AgentService {
         let handle = &self.services.handle;
         handle.barrier().await?;
         let point = handle.read(|state| match own_attempt(state, worker, job, epoch)?.0.spec.work {
-            Work::Files { point, .. } => Ok::<_, Refused>(point),
+            Work::Files(FilesJob { point, .. }) => Ok::<_, Refused>(point),
             _ => Err(Refused::invalid("id", "is of a job that reads no files")),
         })?;
         for paths in texts(&request.paths) {

@@ -2,27 +2,15 @@
 
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
-use tresor_proto::v1::lease::Work as WorkMessage;
-use tresor_vocabulary::ids::{Epoch, ItemId, JobId, PointId, SessionId, VaultId};
+use tresor_vocabulary::ids::{Epoch, JobId, VaultId};
 
 use super::stores;
 use crate::state::State;
-use crate::state::command::{MachineAt, RestoreTarget, StoreTask, SweepKind, SweepPart, Together, VaultOrigin, Work};
-use crate::state::machines::Machine;
-use crate::state::rows::{Job, Point, Session, Vault, VaultState};
+use crate::state::command::Work;
+use crate::state::rows::{Job, Vault, VaultState};
 use crate::state::sweeps::ListRow;
-use crate::view::machine::target_message;
-
-/// Why a lease that was just given cannot be told.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LeaseError {
-    /// The attempt does not run any more.
-    #[error("the lease has ended")]
-    Ended,
-    /// What it is about is not there, which the log excludes.
-    #[error("{0} of the lease is not there")]
-    Missing(&'static str),
-}
+use crate::state::work::Grant;
+pub use crate::state::work::LeaseError;
 
 /// The lease of a running attempt, still without the vault's key.
 ///
@@ -42,91 +30,13 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
         .vaults()
         .get(&job.spec.vault)
         .ok_or(LeaseError::Missing("the vault"))?;
-    let work = match &job.spec.work {
-        Work::Backup { item, keep_until } => {
-            let mut work = backup(state, session, *item, 0)?;
-            work.keep_until = keep_until.map(|until| until.to_string()).unwrap_or_default();
-            match work.machine {
-                Some(_) => WorkMessage::Machines(work),
-                None => WorkMessage::Backup(work),
-            }
-        }
-        Work::Together { items, moment, .. } => {
-            let works = items.iter().map(|item| backup(state, session, *item, *moment));
-            let mut works = works.collect::<Result<Vec<_>, _>>()?.into_iter();
-            let first = works.next().ok_or(LeaseError::Missing("every machine"))?;
-            WorkMessage::Machines(v1::BackupWork {
-                together: works.collect(),
-                ..first
-            })
-        }
-        Work::Restore { point, target, .. } => WorkMessage::Restore(restore(state, *point, target)?),
-        Work::RestoreMachine {
-            point, target, machine, ..
-        } => WorkMessage::RestoreMachine(v1::RestoreWork {
-            machine: Some(target_message(machine)),
-            ..restore(state, *point, target)?
-        }),
-        Work::StartMachine {
-            point, target, machine, ..
-        } => WorkMessage::StartMachine(v1::RestoreWork {
-            machine: Some(target_message(machine)),
-            ..restore(state, *point, target)?
-        }),
-        Work::Serve {
-            point, disks, listen, ..
-        } => {
-            let row = pinned(state, *point)?;
-            WorkMessage::Serve(v1::ServeWork {
-                point: point.0.to_vec().into(),
-                item: row.item.0.to_vec().into(),
-                manifest: row.manifest.to_vec().into(),
-                disks: disks.clone(),
-                listen: listen.clone(),
-            })
-        }
-        Work::Files { point, .. } => {
-            let row = pinned(state, *point)?;
-            WorkMessage::Files(v1::FilesWork {
-                point: point.0.to_vec().into(),
-                item: row.item.0.to_vec().into(),
-                manifest: row.manifest.to_vec().into(),
-                // Who tells it knows.
-                secret: bytes::Bytes::new(),
-            })
-        }
-        Work::Verify { point, level } => {
-            let row = match point {
-                Some(id) => Some(pinned(state, *id)?),
-                None => None,
-            };
-            WorkMessage::Verify(v1::VerifyWork {
-                point: point.map(|point| point.0.to_vec()).unwrap_or_default().into(),
-                level: level.clone(),
-                item: row.map(|row| row.item.0.to_vec()).unwrap_or_default().into(),
-                manifest: row.map(|row| row.manifest.to_vec()).unwrap_or_default().into(),
-            })
-        }
-        // Who tells it knows the rest.
-        Work::Claim => WorkMessage::Claim(v1::ClaimWork {
-            make: makes(vault),
-            ..Default::default()
-        }),
-        Work::Delete => WorkMessage::Delete(v1::DeleteWork {
-            is_empty: matches!(vault.state, VaultState::Deleting { is_empty: true, .. }),
-        }),
-        // Who tells it has the revision.
-        Work::Keys { revision, .. } => WorkMessage::Keys(v1::KeysWork {
-            name: revision.clone(),
-            revision: bytes::Bytes::new(),
-        }),
-        Work::Sweep { begin, part } => WorkMessage::Sweep(sweep(state, job.spec.vault, *begin, *part)?),
-        Work::Store { store, task } => WorkMessage::Store(store_work(state, job.spec.vault, *store, *task)?),
-        // A number that the log used up for this attempt, and greater than that of every catalogue before.
-        Work::Catalogue => WorkMessage::Catalogue(v1::CatalogueWork {
-            index: attempt.session.0,
-        }),
-    };
+    let work = job.spec.work.kind().lease(&Grant {
+        state,
+        vault_id: job.spec.vault,
+        vault,
+        session_id: attempt.session,
+        session,
+    })?;
     let parents = match job.spec.work.items() {
         [] => None,
         _ => Some(session.pins.as_slice()),
@@ -134,7 +44,7 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
     let told = vault_message(state, job.spec.vault, vault);
     let list = match job.spec.work {
         // ◆ It says which packs are missing for a reason, and which manifests are points. A list that may never count says nothing of that.
-        Work::Store { .. } => {
+        Work::Store(_) => {
             let counting = state.sweeps().get(&job.spec.vault).and_then(|row| row.list.as_ref());
             counting.map(list_name)
         }
@@ -232,161 +142,5 @@ pub fn list_name(list: &ListRow) -> v1::ListName {
         session: list.name.session.0,
         number: list.number,
         counted: list.counted,
-    }
-}
-
-fn store_work(state: &State, vault: VaultId, number: u16, task: StoreTask) -> Result<v1::StoreWork, LeaseError> {
-    let row = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
-    let row = row.ok_or(LeaseError::Missing("the store"))?;
-    let (task, level) = match task {
-        StoreTask::Copy => ("copy", ""),
-        StoreTask::Verify(level) => ("verify", level.word()),
-        StoreTask::Test => ("test", ""),
-        StoreTask::Empty => ("empty", ""),
-        StoreTask::Check => ("check", ""),
-    };
-    Ok(v1::StoreWork {
-        store: number.into(),
-        task: task.to_owned(),
-        level: level.to_owned(),
-        done: row.done,
-        whole: row.level,
-        passed: row.passed,
-        swept: row.swept,
-        keeps: state.keeps_all(vault),
-    })
-}
-
-fn sweep(state: &State, vault: VaultId, begin: u64, part: SweepPart) -> Result<v1::SweepWork, LeaseError> {
-    let cycle = state.sweeps().get(&vault).and_then(|row| row.cycle.as_ref());
-    let cycle = cycle.filter(|cycle| cycle.begin == begin).ok_or(LeaseError::Ended)?;
-    let spec = &cycle.spec;
-    let made = |begin: u64| {
-        move |(part, session): &(SweepPart, SessionId)| v1::PaperOf {
-            part: part.word().to_owned(),
-            number: part.number(),
-            begin,
-            session: session.0,
-        }
-    };
-    let earlier = cycle
-        .marks
-        .iter()
-        .flat_map(|marks| marks.parts.iter().map(made(marks.begin)));
-    Ok(v1::SweepWork {
-        begin,
-        part: part.word().to_owned(),
-        number: part.number(),
-        parts: match part {
-            SweepPart::Mark { .. } => spec.marks,
-            SweepPart::Move { .. } => spec.moves,
-            _ => 1,
-        },
-        open: cycle.open.iter().map(|session| session.0).collect(),
-        papers: earlier.chain(cycle.done.iter().map(made(begin))).collect(),
-        ripe: spec.ripe,
-        young: spec.young,
-        moves_max: spec.moves_max,
-        dry: spec.kind == SweepKind::Dry,
-        urgent: spec.is_urgent,
-        returned: state.keeps_all(vault),
-    })
-}
-
-/// What is told of an item that is backed up. `moment`: that of its group; 0: it has none.
-fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v1::BackupWork, LeaseError> {
-    let item = state.items().get(&id).ok_or(LeaseError::Missing("the item"))?;
-    // The session pins the parent of each item: no other point may be inherited from, whatever is the newest by now.
-    let mut parent = None;
-    for pin in &session.pins {
-        let point = state
-            .points()
-            .get(pin)
-            .ok_or(LeaseError::Missing("the pinned parent"))?;
-        if point.item == id {
-            parent = Some((pin, point));
-        }
-    }
-    let point = parent.map(|(_, point)| point);
-    let together = item.spec.policy.and_then(|policy| state.together().get(&policy));
-    let together = together.filter(|_| moment != 0).copied();
-    Ok(v1::BackupWork {
-        item: id.0.to_vec().into(),
-        item_name: item.spec.name.clone(),
-        disks: item.spec.disks.iter().map(disk).collect(),
-        parent: parent.map(|(id, _)| id.0.to_vec()).unwrap_or_default().into(),
-        parent_manifest: point.map(|point| point.manifest.to_vec()).unwrap_or_default().into(),
-        parent_harmed: point.is_some_and(|point| point.harmed),
-        keep_until: String::new(),
-        allow_live: item.spec.allow_live,
-        allow_backing: item.spec.allow_backing,
-        helpers: Vec::new(),
-        machine: state.machines().get(&id).map(|row| machine(row, together, moment)),
-        together: Vec::new(),
-    })
-}
-
-fn machine(row: &Machine, together: Option<Together>, moment: u64) -> v1::MachineWork {
-    let spec = &row.spec;
-    let hook = spec.hook.as_ref();
-    let (uuid, qmp) = match &spec.at {
-        MachineAt::Libvirt(machine) => (machine.0.to_vec(), String::new()),
-        MachineAt::Qmp(socket) => (Vec::new(), socket.clone()),
-    };
-    let read_all = match row.distrusted {
-        Some(_) => "distrusted",
-        None if row.is_check_due() => "due",
-        None => "",
-    };
-    v1::MachineWork {
-        uuid: uuid.into(),
-        freeze: together
-            .map_or(spec.hold, |together| together.hold(spec.hold))
-            .word()
-            .to_owned(),
-        mounts: spec.mounts.clone(),
-        hook: hook.map(|hook| hook.name.clone()).unwrap_or_default(),
-        hook_may_fail: hook.is_some_and(|hook| hook.may_fail),
-        hook_limit_ms: hook.map_or(0, |hook| hook.limit_ms),
-        read_all: read_all.to_owned(),
-        moment,
-        qmp,
-    }
-}
-
-fn pinned(state: &State, id: PointId) -> Result<&Point, LeaseError> {
-    state.points().get(&id).ok_or(LeaseError::Missing("the pinned point"))
-}
-
-/// A restore of a point, as a worker is told it.
-pub(in crate::rpc) fn restore(
-    state: &State,
-    id: PointId,
-    target: &RestoreTarget,
-) -> Result<v1::RestoreWork, LeaseError> {
-    let point = pinned(state, id)?;
-    Ok(v1::RestoreWork {
-        point: id.0.to_vec().into(),
-        item: point.item.0.to_vec().into(),
-        manifest: point.manifest.to_vec().into(),
-        disk: target.disk.clone(),
-        path: target.path.clone(),
-        format: target.format.clone(),
-        overwrite: target.overwrite,
-        in_place: target.in_place,
-        machine: None,
-    })
-}
-
-/// Whether a claim makes a vault. One that was claimed before is there, whoever made it: then it is taken over, above all claims.
-pub(super) fn makes(vault: &Vault) -> bool {
-    vault.spec.origin == VaultOrigin::Make && !matches!(vault.state, VaultState::Ready(_))
-}
-
-fn disk(disk: &crate::state::command::DiskSpec) -> v1::Disk {
-    v1::Disk {
-        name: disk.name.clone(),
-        path: disk.path.clone(),
-        format: disk.format.clone(),
     }
 }

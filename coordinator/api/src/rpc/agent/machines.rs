@@ -13,6 +13,7 @@ use crate::lead::group_barrier::{Group, MEET_MS, Next, Reached};
 use crate::lead::inventory::{Doing, Seen};
 use crate::node::NodeError;
 use crate::state::command::Work;
+use crate::state::work::GroupBackupJob;
 
 /// Machines that one worker tells of: more than any host runs.
 const MACHINES_MAX: usize = 10_000;
@@ -123,7 +124,7 @@ impl AgentService {
             self.check_life(worker, life)?;
             let group = self.services.handle.read(|state| {
                 let (job, _) = own_attempt(state, worker, lease.0, lease.1)?;
-                let Work::Together { moment, jobs, .. } = job.spec.work else {
+                let Work::Together(GroupBackupJob { moment, jobs, .. }) = job.spec.work else {
                     return Err(Refused::invalid("lease", "is not of a group"));
                 };
                 Ok(Group {

@@ -9,7 +9,6 @@ use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, SessionId, VaultId, WorkerId};
 
 use super::super::refused::{Answer, Refused, fenced};
-use super::lease::makes;
 use super::{ASKED, AgentService, own_attempt, stores, words};
 use crate::lead::retries;
 use crate::node::NodeError;
@@ -17,6 +16,7 @@ use crate::state::State;
 use crate::state::command::{AdoptedPoint, Command, Completion, Outcome, StoreTask, SweepPart, Work};
 use crate::state::entry::{Actor, IdempotencyKey};
 use crate::state::reply::Reply;
+use crate::state::work::{StoreJob, SweepJob};
 
 /// Points that one entry of the log adopts.
 const ADOPT_AN_ENTRY: usize = 500;
@@ -125,7 +125,7 @@ impl AgentService {
     fn vault_of(&self, job: JobId) -> Option<VaultId> {
         self.services.handle.read(|state| {
             let job = state.jobs().get(&job)?;
-            (!matches!(job.spec.work, Work::Store { .. })).then_some(job.spec.vault)
+            (!matches!(job.spec.work, Work::Store(_))).then_some(job.spec.vault)
         })
     }
 
@@ -256,25 +256,25 @@ impl AgentService {
             let vault = state.vaults().get(&row.spec.vault);
             let has_other_main = state.is_of_former_main(row.spec.vault, attempt.session);
             let finds = match row.spec.work {
-                Work::Claim if vault.is_some_and(|vault| !makes(vault)) => Finds::All,
+                Work::Claim if vault.is_some_and(|vault| !vault.is_made_by_claim()) => Finds::All,
                 // ◆ A manifest that the log does not know becomes a point, and the cycle begins anew.
-                Work::Sweep {
+                Work::Sweep(SweepJob {
                     part: SweepPart::Alone | SweepPart::Names,
                     ..
-                } => Finds::Points,
+                }) => Finds::Points,
                 Work::Catalogue => Finds::Dates,
-                Work::Sweep {
+                Work::Sweep(SweepJob {
                     part: SweepPart::Delete,
                     ..
-                } => match state.stores().get(&row.spec.vault) {
+                }) => match state.stores().get(&row.spec.vault) {
                     Some(_) if has_other_main => Finds::Formerly,
                     Some(stores) => Finds::Store(stores.main),
                     None => Finds::Nothing,
                 },
-                Work::Store {
+                Work::Store(StoreJob {
                     store,
                     task: StoreTask::Copy,
-                } => Finds::Store(store),
+                }) => Finds::Store(store),
                 _ => return Err(Refused::invalid("id", "is not the lease of a job that finds points")),
             };
             // ◆ These points are in the store that was the main one when the job began. The log would take them for whole in the present one, and let people remove the

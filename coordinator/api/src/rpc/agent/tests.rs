@@ -23,6 +23,7 @@ use crate::state::State;
 use crate::state::command::{Command, JobSpec, RestoreTarget, VaultOrigin, VaultSpec, Work};
 use crate::state::entry::{Actor, Time};
 use crate::state::rows::{Job, JobState};
+use crate::state::work::{BackupJob, RestoreJob, ServeJob, VerifyJob};
 use crate::testing::{Acts as _, LIFE, MAIN};
 use crate::view::catalogue::decode;
 
@@ -185,7 +186,7 @@ impl Story {
         if !self.node.read(|state| state.items().contains(&item)) {
             self.node.protects(name, MAIN, None);
         }
-        self.enqueue(Work::Backup { item, keep_until: None });
+        self.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
         self.next(self.w1).await.unwrap().unwrap()
     }
 
@@ -341,11 +342,11 @@ async fn leases_of_restores_verifies_and_catalogues_say_what_they_are_about() {
         overwrite: true,
         in_place: false,
     };
-    story.enqueue(Work::Restore {
+    story.enqueue(Work::Restore(RestoreJob {
         point,
         host: String::from("w1"),
         target,
-    });
+    }));
     let lease = story.next(story.w1).await.unwrap().unwrap();
     let Some(WorkMessage::Restore(work)) = lease.work else {
         panic!("{lease:?}");
@@ -358,10 +359,10 @@ async fn leases_of_restores_verifies_and_catalogues_say_what_they_are_about() {
         (work.disk.as_str(), work.path.as_str(), work.overwrite),
         ("vda", "/srv/new.qcow2", true)
     );
-    story.enqueue(Work::Verify {
+    story.enqueue(Work::Verify(VerifyJob {
         point: Some(point),
         level: String::from("contents"),
-    });
+    }));
     let lease = story.next(story.w2).await.unwrap().unwrap();
     let Some(WorkMessage::Verify(work)) = lease.work else {
         panic!("{lease:?}");
@@ -398,7 +399,7 @@ async fn who_waits_for_work_gets_it_as_soon_as_there_is_some() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!waiting.is_finished());
     let item = story.node.protects("web", MAIN, None);
-    let job = story.enqueue(Work::Backup { item, keep_until: None });
+    let job = story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     let lease = waiting.await.unwrap().unwrap().into_inner().lease.unwrap();
     assert_eq!(lease.id.unwrap().job, job.0);
 }
@@ -408,7 +409,7 @@ async fn two_workers_that_ask_at_once_get_two_jobs() {
     let mut story = Story::with_vault().await;
     for name in ["a1", "b1"] {
         let item = story.node.protects(name, MAIN, None);
-        story.enqueue(Work::Backup { item, keep_until: None });
+        story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     }
     let (one, other) = tokio::join!(story.next(story.w1), story.next(story.w2));
     let job = |lease: Result<Option<v1::Lease>, Status>| lease.unwrap().unwrap().id.unwrap().job;
@@ -419,7 +420,7 @@ async fn two_workers_that_ask_at_once_get_two_jobs() {
 async fn a_worker_without_free_permits_waits_and_gets_nothing() {
     let mut story = Story::with_vault().await;
     let item = story.node.protects("web", MAIN, None);
-    story.enqueue(Work::Backup { item, keep_until: None });
+    story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     let request = v1::NextLeaseRequest {
         life: LIFE.to_vec().into(),
         free: 0,
@@ -470,10 +471,10 @@ async fn who_waits_is_told_when_the_leader_changes_or_the_coordinator_stops() {
 async fn a_job_whose_point_is_gone_fails_and_is_not_offered_for_ever() {
     let mut story = Story::with_vault().await;
     let point = story.point("web", 1).await;
-    let job = story.enqueue(Work::Verify {
+    let job = story.enqueue(Work::Verify(VerifyJob {
         point: Some(point),
         level: String::from("names"),
-    });
+    }));
     story.node.does(Command::HidePoints {
         points: vec![point],
         by_retention: false,
@@ -520,12 +521,12 @@ async fn a_beat_renews_what_the_log_has_and_tells_what_nobody_wants_any_more() {
 async fn a_point_stays_as_long_as_a_process_reads_it_whose_job_was_given_up() {
     let mut story = Story::with_vault().await;
     let point = story.point("web", 1).await;
-    let job = story.enqueue(Work::Serve {
+    let job = story.enqueue(Work::Serve(ServeJob {
         point,
         host: String::from("w1"),
         disks: Vec::new(),
         listen: String::new(),
-    });
+    }));
     story.node.does(Command::Cancel { job });
     let process = v1::Apart {
         job: job.0,
@@ -668,7 +669,7 @@ async fn a_restore_whose_target_is_wrong_has_failed_and_one_whose_store_is_away_
             in_place: false,
         };
         let host = String::from("w1");
-        story.enqueue(Work::Restore { point, host, target });
+        story.enqueue(Work::Restore(RestoreJob { point, host, target }));
         let lease = story.next(story.w1).await.unwrap().unwrap();
         let request = v1::FailRequest {
             id: lease.id,

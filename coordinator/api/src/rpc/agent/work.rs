@@ -276,7 +276,7 @@ impl AgentService {
                 return Err(over());
             }
             let row = state.workers().get(&worker);
-            let is_of_store = matches!(job.spec.work, Work::Store { .. });
+            let is_of_store = matches!(job.spec.work, Work::Store(_));
             let can_help = |row: &Worker| match is_of_store {
                 true => relays::may_relay(state, row, job),
                 false => !row.facts.serves.is_empty() && placement::can_help(state, &presence, worker, row, job),

@@ -13,7 +13,7 @@ use crate::state::State;
 use crate::state::command::Work;
 use crate::state::entry::Time;
 use crate::state::rows::{Job, JobState};
-use crate::view::convert;
+use crate::state::work::WORDS;
 
 /// Ended jobs that one look counts: it holds the state meanwhile. What is beyond waits for the next look.
 const JOBS: usize = 10_000;
@@ -22,20 +22,6 @@ const JOBS: usize = 10_000;
 const TOOK: [f64; 9] = [1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0, 43_200.0];
 /// Seconds until a job begins: a moment if a worker is free, or a night if backups wait for each other.
 const WAITED: [f64; 9] = [0.1, 0.5, 1.0, 5.0, 30.0, 120.0, 600.0, 3600.0, 28_800.0];
-
-const KINDS: [&str; 11] = [
-    "backup",
-    "restore",
-    "verify",
-    "claim",
-    "catalogue",
-    "keys",
-    "delete",
-    "sweep",
-    "copy",
-    "serve",
-    "files",
-];
 
 #[derive(Debug)]
 pub(super) struct Ended {
@@ -73,7 +59,7 @@ impl Ended {
             &["kind", "outcome"],
         );
         // Show it before the first one ends. If a series begins with 1, nobody sees that it rose.
-        for kind in KINDS {
+        for kind in WORDS.iter().copied() {
             for outcome in ["done", "failed", "cancelled"] {
                 jobs.with_label_values(&[kind, outcome]).inc_by(0.0);
             }
@@ -89,7 +75,7 @@ impl Ended {
             "Failed attempts of ended jobs, by kind of job and kind of failure. `lost`: the worker became silent.",
             &["kind", "reason"],
         );
-        for kind in KINDS {
+        for kind in WORDS.iter().copied() {
             attempts_failed
                 .with_label_values(&[kind, failure::Kind::Lost.word()])
                 .inc_by(0.0);
@@ -145,7 +131,7 @@ impl Ended {
     }
 
     fn count(&self, job: &Job) {
-        let kind = convert::work_text(&job.spec.work);
+        let kind = job.spec.work.profile().word;
         let Some(outcome) = outcome(job.state) else {
             return;
         };
@@ -187,7 +173,7 @@ impl Ended {
         ] {
             self.bytes.with_label_values(&[kind, what]).inc_by(float(bytes));
         }
-        if matches!(job.spec.work, Work::Verify { .. }) {
+        if matches!(job.spec.work, Work::Verify(_)) {
             self.findings
                 .with_label_values(&[] as &[&str])
                 .inc_by(float(job.findings));

@@ -230,11 +230,7 @@ impl<'p> Counting<'p> {
             if !matches!(job.state, JobState::Queued { .. }) {
                 continue;
             }
-            let waiting = self
-                .fleet
-                .waiting
-                .entry(convert::work_text(&job.spec.work))
-                .or_default();
+            let waiting = self.fleet.waiting.entry(job.spec.work.profile().word).or_default();
             waiting.count += 1;
             if let Some(kept) = placement::kept_waiting_since(state, self.plans, job, self.fleet.at) {
                 waiting.since = Some(waiting.since.map_or(kept, |since| since.min(kept)));
@@ -376,6 +372,7 @@ impl Fleet {
 mod tests {
     use super::*;
     use crate::state::command::{Command, JobSpec, PolicySpec, Work};
+    use crate::state::work::BackupJob;
     use crate::testing::{MAIN, Story, at};
 
     const HOUR: i64 = 3_600_000;
@@ -505,10 +502,10 @@ mod tests {
         let backup = |story: &Story, occurrence| {
             Command::Enqueue(JobSpec {
                 vault: MAIN,
-                work: Work::Backup {
+                work: Work::Backup(BackupJob {
                     item: web,
                     keep_until: None,
-                },
+                }),
                 priority: 0,
                 not_before: story.now,
                 occurrence,

@@ -301,7 +301,7 @@ pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_
     );
     let mut running: BTreeMap<&str, u64> = BTreeMap::new();
     for job in state.leases().filter_map(|id| state.jobs().get(&id)) {
-        *running.entry(convert::work_text(&job.spec.work)).or_default() += 1;
+        *running.entry(job.spec.work.profile().word).or_default() += 1;
     }
     page.gauges(
         "tresor_coordinator_jobs_running",
@@ -459,6 +459,7 @@ mod tests {
     use crate::lead::capacity::Room;
     use crate::node::handle::MemberStanding;
     use crate::state::command::{Command, JobSpec, Outcome, Struck, SweepPart, SweepSpec, Swept, Work};
+    use crate::state::work::SweepJob;
     use crate::testing::{Acts as _, MAIN, Story};
     use tresor_vocabulary::counts::Counts;
     use tresor_vocabulary::ids::{JobId, MemberId};
@@ -550,10 +551,10 @@ mod tests {
         }
         let spec = SweepSpec::default();
         let begin = story.makes(Command::BeginSweep { vault: MAIN, spec });
-        let work = Work::Sweep {
+        let work = Work::Sweep(SweepJob {
             begin,
             part: SweepPart::Alone,
-        };
+        });
         let job = JobId(story.makes(Command::Enqueue(JobSpec::at_once(MAIN, work, story.now))));
         let struck = |bytes| Struck { at: 0, packs: 1, bytes };
         let said = ListSaid {

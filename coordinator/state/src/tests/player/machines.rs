@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::rules::RuleSpec;
+use crate::work::GroupBackupJob;
 use tresor_vocabulary::ids::MachineId;
 
 impl Player {
@@ -83,12 +84,12 @@ impl Player {
             _ => {
                 let machines = self.bench.state.machines();
                 let idle = self.idle_items().into_iter().filter(|item| machines.contains(item));
-                let work = Work::Together {
+                let work = Work::Together(GroupBackupJob {
                     items: idle.take(3).collect(),
                     moment: 1000,
                     jobs: 1,
                     made: Vec::new(),
-                };
+                });
                 Command::Enqueue(JobSpec {
                     work,
                     ..backup_of(ITEM)

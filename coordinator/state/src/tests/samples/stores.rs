@@ -1,6 +1,7 @@
 //! What samples say of vaults with several stores.
 
 use super::*;
+use crate::work::StoreJob;
 use tresor_vocabulary::level::Level;
 
 impl Dice {
@@ -91,10 +92,10 @@ impl Dice {
             StoreTask::Test,
             StoreTask::Empty,
         ];
-        Work::Store {
+        Work::Store(StoreJob {
             store: self.store(),
             task: self.pick(&tasks).unwrap(),
-        }
+        })
     }
 
     fn pack(&mut self) -> PackName {

@@ -1,6 +1,10 @@
 //! Jobs at random.
 
 use super::*;
+use crate::work::{
+    BackupJob, FilesJob, GroupBackupJob, InstantRestoreJob, MachineRestoreJob, RestoreJob, ServeJob, SweepJob,
+    VerifyJob,
+};
 
 impl Dice {
     fn restore_target(&mut self) -> RestoreTarget {
@@ -25,25 +29,25 @@ impl Dice {
     pub(super) fn job_spec(&mut self) -> JobSpec {
         let work = match self.below(12) {
             10 => self.store_work(),
-            6 => Work::Sweep {
+            6 => Work::Sweep(SweepJob {
                 begin: self.next(),
                 part: self.sweep_part(),
-            },
-            0 => Work::Backup {
+            }),
+            0 => Work::Backup(BackupJob {
                 item: ItemId(self.bytes()),
                 keep_until: self.maybe(Self::time),
-            },
-            1 => Work::Restore {
+            }),
+            1 => Work::Restore(RestoreJob {
                 point: self.point(),
                 host: self.text(),
                 target: self.restore_target(),
-            },
-            2 => Work::Verify {
+            }),
+            2 => Work::Verify(VerifyJob {
                 point: self.maybe(Self::point),
                 level: self.text(),
-            },
+            }),
             3 => Work::Claim,
-            4 => Work::Together {
+            4 => Work::Together(GroupBackupJob {
                 items: self.some(|dice| ItemId(dice.bytes())),
                 moment: self.next(),
                 jobs: self.small(),
@@ -54,29 +58,29 @@ impl Dice {
                     bytes_new: dice.next(),
                     bytes_stored: dice.next(),
                 }),
-            },
-            5 => Work::RestoreMachine {
+            }),
+            5 => Work::RestoreMachine(MachineRestoreJob {
                 point: self.point(),
                 host: self.text(),
                 target: self.restore_target(),
                 machine: self.machine_target(),
-            },
-            7 => Work::Serve {
+            }),
+            7 => Work::Serve(ServeJob {
                 point: self.point(),
                 host: self.text(),
                 disks: self.some(Self::text),
                 listen: self.text(),
-            },
-            8 => Work::Files {
+            }),
+            8 => Work::Files(FilesJob {
                 point: self.point(),
                 host: self.text(),
-            },
-            9 => Work::StartMachine {
+            }),
+            9 => Work::StartMachine(InstantRestoreJob {
                 point: self.point(),
                 host: self.text(),
                 target: self.restore_target(),
                 machine: self.machine_target(),
-            },
+            }),
             _ => Work::Catalogue,
         };
         JobSpec {

@@ -1,15 +1,16 @@
 //! Which stores open with the newest keys.
 
 use super::*;
+use crate::work::KeysJob;
 
 impl Bench {
     /// A command changes the keys of the vault. Its worker says which stores have them, if it knows several.
     fn changes_keys(&mut self, worker: WorkerId, whole_in: Option<&[u16]>) {
-        let work = Work::Keys {
+        let work = Work::Keys(KeysJob {
             revision: String::from("keys/00000002"),
             what: String::from("remove key slot people"),
             key: Vec::new(),
-        };
+        });
         let job = self.queue(JobSpec {
             work,
             ..backup_of(ITEM)

@@ -2,6 +2,7 @@
 
 use super::super::stores::SECOND_STORE;
 use super::*;
+use crate::work::{FilesJob, InstantRestoreJob, ServeJob};
 
 pub(in super::super) fn apart() -> (Vec<Entry>, Bench) {
     let (_, mut bench) = copies();
@@ -12,24 +13,24 @@ pub(in super::super) fn apart() -> (Vec<Entry>, Bench) {
     let point = point_id(93);
     bench.backs_up_to((item_id(90), 93), worker, &[SECOND_STORE]).unwrap();
     let serves = bench.queue(JobSpec {
-        work: Work::Serve {
+        work: Work::Serve(ServeJob {
             point,
             host: host(),
             disks: vec![String::from("vda")],
             listen: String::from("tls"),
-        },
+        }),
         ..backup_of(ITEM)
     });
     bench.lease(serves, worker);
     bench.by(PERSON, Command::Cancel { job: serves });
     let files = bench.queue(JobSpec {
-        work: Work::Files { point, host: host() },
+        work: Work::Files(FilesJob { point, host: host() }),
         ..backup_of(ITEM)
     });
     let leased = bench.lease(files, worker);
     bench.completes(leased, Outcome::Done { counts: counts(0) });
     bench.queue(JobSpec {
-        work: Work::StartMachine {
+        work: Work::StartMachine(InstantRestoreJob {
             point,
             host: host(),
             target: RestoreTarget {
@@ -45,7 +46,7 @@ pub(in super::super) fn apart() -> (Vec<Entry>, Bench) {
                 networks: BTreeMap::new(),
                 start: true,
             },
-        },
+        }),
         ..backup_of(ITEM)
     });
     (bench.log.take().unwrap(), bench)

@@ -9,6 +9,7 @@ use crate::lead::plans::Plans;
 use crate::lead::presence::Presence;
 use crate::state::UNDO_MS;
 use crate::state::command::{Command, JobSpec, ListSaid, Outcome, Struck, SweepPart, SweepSpec, Swept, Work};
+use crate::state::work::SweepJob;
 use crate::testing::{Acts, LIFE, MAIN, Story};
 
 const DAY: i64 = 24 * 3600 * 1000;
@@ -53,7 +54,7 @@ impl Told {
     }
 
     fn part(&mut self, begin: u64, part: SweepPart) -> JobId {
-        let work = Work::Sweep { begin, part };
+        let work = Work::Sweep(SweepJob { begin, part });
         let job = JobSpec::at_once(MAIN, work, self.story.now);
         JobId(self.story.makes(Command::Enqueue(job)))
     }

@@ -10,6 +10,7 @@ use crate::state::command::{
     Command, CommittedPoint, Copied, FIRST_STORE, Failure, JobSpec, Outcome, Placed, StoreChange, StoreSpec, StoreTask,
     Work,
 };
+use crate::state::work::{KeysJob, StoreJob};
 use crate::testing::{Acts, LIFE, MAIN, Story};
 
 const HOUR: i64 = 3600 * 1000;
@@ -38,7 +39,7 @@ fn with_two_stores() -> Story {
 
 fn copy_to(story: &mut Story) -> JobId {
     let task = StoreTask::Copy;
-    let spec = JobSpec::at_once(MAIN, Work::Store { store: 1, task }, story.now);
+    let spec = JobSpec::at_once(MAIN, Work::Store(StoreJob { store: 1, task }), story.now);
     JobId(story.makes(Command::Enqueue(spec)))
 }
 
@@ -84,11 +85,11 @@ fn told(story: &Story) -> Vec<String> {
 #[test]
 fn a_store_that_old_keys_still_open_is_told_at_once() {
     let mut story = with_two_stores();
-    let work = Work::Keys {
+    let work = Work::Keys(KeysJob {
         revision: String::from("keys/00000002"),
         what: String::from("remove key slot people"),
         key: Vec::new(),
-    };
+    });
     let job = JobId(story.makes(Command::Enqueue(JobSpec::at_once(MAIN, work, story.now))));
     let (worker, counts) = (story.worker, tresor_vocabulary::counts::Counts::default());
     story.ends_well(job, worker, Outcome::Done { counts });

@@ -5,6 +5,7 @@ use crate::state::State;
 use crate::state::command::{Command, Failure, Work};
 use crate::state::reply::Reply;
 use crate::state::rows::JobState;
+use crate::state::work::BackupJob;
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, PolicyId, VaultId};
 
@@ -35,7 +36,7 @@ async fn an_item_is_backed_up_once_for_a_key_and_one_at_a_time() {
     let kept = cluster
         .node
         .read(|state| match &state.jobs().get(&JobId(job.id)).unwrap().spec.work {
-            Work::Backup { keep_until, .. } => keep_until.unwrap(),
+            Work::Backup(BackupJob { keep_until, .. }) => keep_until.unwrap(),
             other => panic!("{other:?}"),
         });
     assert_eq!(kept, crate::testing::at("2027-01-01T23:59:59.999Z"));

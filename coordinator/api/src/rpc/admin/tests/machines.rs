@@ -6,6 +6,7 @@ use super::*;
 use crate::lead::inventory::{Doing, SETTLED_MS, Seen};
 use crate::state::command::{Command, PolicySpec, Work};
 use crate::state::entry::ENTRY_FORM;
+use crate::state::work::MachineRestoreJob;
 use crate::view::policy::built_in;
 use tresor_vocabulary::ids::{JobId, MachineId, PolicyId};
 
@@ -335,7 +336,7 @@ async fn a_restore_makes_a_machine_of_all_disks_of_a_point() {
     let work = cluster
         .node
         .read(|state| state.jobs().get(&JobId(job.id)).unwrap().spec.work.clone());
-    let Work::RestoreMachine { machine, .. } = work else {
+    let Work::RestoreMachine(MachineRestoreJob { machine, .. }) = work else {
         panic!("{work:?}");
     };
     assert_eq!(

@@ -9,6 +9,7 @@ use crate::state::command::{
     Command, CommittedPoint, Completion, Copied, Lifecycle, Outcome, PartPut, Placed, StoreChange, StoreFinding,
     StoreTask, Work,
 };
+use crate::state::work::{StoreJob, VerifyJob};
 use crate::testing::examined;
 
 /// As `call`, while a worker finds these points harmed in each store that the call has checked.
@@ -372,10 +373,10 @@ async fn a_verify_of_a_vault_reads_all_of_its_stores() {
     let is_verify = |work: &Work| {
         matches!(
             work,
-            Work::Store {
+            Work::Store(StoreJob {
                 task: StoreTask::Verify(_),
                 ..
-            }
+            })
         )
     };
     let jobs = cluster.node.read(|state| {
@@ -400,7 +401,7 @@ async fn the_only_store_of_a_vault_is_verified_as_the_vault_is() {
         job.unwrap().spec.work.clone()
     });
     let level = String::from("checks");
-    assert_eq!(work, Work::Verify { point: None, level });
+    assert_eq!(work, Work::Verify(VerifyJob { point: None, level }));
     refused(call!(cluster, verify_store, verify(2, "1")), "missing");
 }
 

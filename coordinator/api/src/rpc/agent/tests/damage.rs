@@ -4,6 +4,7 @@ use tresor_proto::damage::{Damage, FrameAt, Span};
 
 use super::watches::grants;
 use super::*;
+use crate::state::work::VerifyJob;
 use crate::testing::serves;
 
 fn damage() -> Damage {
@@ -31,10 +32,10 @@ fn found(lease: &v1::Lease, damage: &[u8]) -> v1::CompleteRequest {
 }
 
 async fn verify(story: &mut Story) -> v1::Lease {
-    story.enqueue(Work::Verify {
+    story.enqueue(Work::Verify(VerifyJob {
         point: None,
         level: String::from("contents"),
-    });
+    }));
     story.next(story.w1).await.unwrap().unwrap()
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::lead::group_barrier::Moments;
 use crate::state::command::{MachineAt, MachineSpec, MachineTarget};
+use crate::state::work::{BackupJob, GroupBackupJob, MachineRestoreJob};
 use crate::testing::{START, item_id, item_spec};
 use tresor_vocabulary::ids::MachineId;
 
@@ -94,7 +95,7 @@ impl Story {
 async fn a_machine_is_backed_up_by_the_worker_that_tells_of_it() {
     let mut story = Story::with_vault().await;
     let item = story.adds_machine("web", WEB);
-    story.enqueue(Work::Backup { item, keep_until: None });
+    story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     assert_eq!(story.next(story.w1).await.unwrap(), None);
     assert!(story.sees(story.w2, vec![seen(WEB, &[item])]).await.is_empty());
     assert_eq!(story.next(story.w1).await.unwrap(), None);
@@ -117,7 +118,7 @@ async fn a_machine_is_backed_up_by_the_worker_that_tells_of_it() {
     assert_eq!((newest, &*less), (PointId([1; 16]), "the guest agent does not answer"));
 
     // Its next backup reads what changed since that point.
-    story.enqueue(Work::Backup { item, keep_until: None });
+    story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     let work = backup_work(&story.next(story.w2).await.unwrap().unwrap());
     assert_eq!(work.parent.as_ref(), [1; 16]);
     assert_eq!(work.machine.unwrap().read_all, "");
@@ -127,7 +128,7 @@ async fn a_machine_is_backed_up_by_the_worker_that_tells_of_it() {
 async fn a_restore_that_defines_a_machine_is_work_that_earlier_workers_refuse() {
     let mut story = Story::with_vault().await;
     let point = story.point("web", 1).await;
-    story.enqueue(Work::RestoreMachine {
+    story.enqueue(Work::RestoreMachine(MachineRestoreJob {
         point,
         host: String::from("w1"),
         target: RestoreTarget {
@@ -143,7 +144,7 @@ async fn a_restore_that_defines_a_machine_is_work_that_earlier_workers_refuse() 
             networks: BTreeMap::new(),
             start: true,
         },
-    });
+    }));
     let lease = story.next(story.w1).await.unwrap().unwrap();
     let Some(WorkMessage::RestoreMachine(work)) = lease.work else {
         panic!("{lease:?}");
@@ -172,12 +173,12 @@ async fn machines_of_one_job_go_on_without_those_that_have_their_points() {
     let mut story = Story::with_vault().await;
     let (web, db) = (story.adds_machine("web", WEB), story.adds_machine("db", DB));
     story.sees(story.w1, vec![seen(WEB, &[]), seen(DB, &[])]).await;
-    story.enqueue(Work::Together {
+    story.enqueue(Work::Together(GroupBackupJob {
         items: vec![web, db],
         moment: 77,
         jobs: 1,
         made: Vec::new(),
-    });
+    }));
     let lease = story.next(story.w1).await.unwrap().unwrap();
     let first = backup_work(&lease);
     assert_eq!((first.item.as_ref(), first.machine.unwrap().moment), (&web.0[..], 77));
@@ -208,12 +209,12 @@ async fn workers_of_a_group_wait_for_each_other_at_each_step() {
     for (name, machine, worker) in [("web", WEB, story.w1), ("db", DB, story.w2)] {
         let item = story.adds_machine(name, machine);
         story.sees(worker, vec![seen(machine, &[])]).await;
-        story.enqueue(Work::Together {
+        story.enqueue(Work::Together(GroupBackupJob {
             items: vec![item],
             moment: 77,
             jobs: 2,
             made: Vec::new(),
-        });
+        }));
         leases.push(story.next(worker).await.unwrap().unwrap());
     }
     for (reached, next) in [

@@ -3,6 +3,7 @@
 use super::*;
 use crate::state::command::{StoreSpec, StoreTask};
 use crate::state::stores::Store;
+use crate::state::work::{BackupJob, StoreJob};
 use tresor_vocabulary::level::Level;
 
 impl Story {
@@ -31,7 +32,7 @@ impl Story {
 
     async fn copy_lease(&mut self) -> v1::Lease {
         let task = StoreTask::Copy;
-        self.enqueue(Work::Store { store: 1, task });
+        self.enqueue(Work::Store(StoreJob { store: 1, task }));
         self.next_knowing(self.w1).await.unwrap()
     }
 
@@ -56,7 +57,7 @@ impl Story {
     /// A backup that is in these stores.
     async fn backs_up_to(&mut self, id: u8, whole_in: &[u32]) -> v1::Lease {
         let item = crate::testing::item_id("web", MAIN);
-        self.enqueue(Work::Backup { item, keep_until: None });
+        self.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
         let lease = self.next_knowing(self.w1).await.unwrap();
         let request = v1::CompleteRequest {
             placed: Some(v1::Placed {
@@ -175,7 +176,7 @@ async fn who_verifies_a_store_hears_only_of_points_that_it_has() {
     story.compares().await;
     story.backs_up_to(2, &[0]).await;
     let task = StoreTask::Test;
-    story.enqueue(Work::Store { store: 1, task });
+    story.enqueue(Work::Store(StoreJob { store: 1, task }));
     let lease = story.next_knowing(story.w1).await.unwrap();
     let request = v1::AgentPointsRequest {
         id: lease.id,
@@ -215,7 +216,7 @@ async fn a_point_that_nobody_could_copy_is_missed_by_a_verify_and_no_test_needs_
     story.complete(story.w1, request).await.unwrap();
 
     for (task, count) in [(StoreTask::Verify(Level::Checks), 1), (StoreTask::Test, 0)] {
-        story.enqueue(Work::Store { store: 1, task });
+        story.enqueue(Work::Store(StoreJob { store: 1, task }));
         let lease = story.next_knowing(story.w1).await.unwrap();
         let request = v1::AgentPointsRequest {
             id: lease.id,

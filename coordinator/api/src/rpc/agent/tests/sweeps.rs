@@ -4,6 +4,7 @@ use super::*;
 use crate::lead::sweeps;
 use crate::state::command::{StoreSpec, StoreTask, SweepKind, SweepPart, SweepSpec};
 use crate::state::sweeps::Sweep;
+use crate::state::work::{BackupJob, StoreJob, SweepJob};
 use crate::testing::{item_id, serves};
 
 impl Story {
@@ -33,7 +34,7 @@ impl Story {
 
     /// The lease of a part of a cycle.
     async fn part(&mut self, begin: u64, part: SweepPart) -> v1::Lease {
-        self.enqueue(Work::Sweep { begin, part });
+        self.enqueue(Work::Sweep(SweepJob { begin, part }));
         self.next_part(self.w1).await.unwrap()
     }
 
@@ -193,10 +194,10 @@ async fn a_copy_job_hears_of_no_list_that_does_not_count_yet() {
         replaces: None,
     };
     story.node.makes(Command::AddStore { vault: MAIN, spec });
-    let copy = Work::Store {
+    let copy = Work::Store(StoreJob {
         store: 1,
         task: StoreTask::Copy,
-    };
+    });
     let mut lists = Vec::new();
     for work in [Work::Catalogue, copy] {
         story.enqueue(work);
@@ -272,7 +273,7 @@ async fn a_worker_that_knows_no_lists_gets_nothing_once_a_cycle_has_begun() {
     story.next_part(story.w1).await;
     let item = story.node.protects("web", MAIN, None);
     story.begins();
-    story.enqueue(Work::Backup { item, keep_until: None });
+    story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     assert_eq!(story.next(story.w2).await.unwrap(), None);
     let lease = story.next_part(story.w1).await.unwrap();
     let helper = serves(&mut story.node, "helper");

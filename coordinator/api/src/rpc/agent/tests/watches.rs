@@ -4,6 +4,7 @@ use super::*;
 use crate::node::testing::TestNode;
 use crate::state::command::WorkerFacts;
 use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
+use crate::state::work::BackupJob;
 use crate::testing::{registers, serves};
 use tresor_vocabulary::ids::MemberId;
 
@@ -327,7 +328,7 @@ async fn limits_are_told_within_a_second_to_whom_they_bind() {
 async fn a_lease_comes_with_the_limit_of_its_job_and_what_is_told_says_which_leases_it_knows() {
     let mut story = Story::with_vault().await;
     let item = story.node.protects("web", MAIN, None);
-    let job = story.enqueue(Work::Backup { item, keep_until: None });
+    let job = story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     story.node.does(limit(LimitSubject::Job(job), 7000, None));
     let lease = story.next(story.w1).await.unwrap().unwrap();
     let own = lease.limit.clone().unwrap();
@@ -403,7 +404,7 @@ async fn beats_divide_a_limit_among_the_workers_with_jobs_under_it() {
     assert_eq!(share(&answer), (1_000_000, false));
     story.node.protects("db", MAIN, None);
     let item = crate::testing::item_id("db", MAIN);
-    story.enqueue(Work::Backup { item, keep_until: None });
+    story.enqueue(Work::Backup(BackupJob { item, keep_until: None }));
     let two = story.next(story.w2).await.unwrap().unwrap();
     let answer = story.beat(story.w2, &[&two]).await.unwrap();
     assert_eq!(share(&answer), (0, true), "the first has all of it still");

@@ -1,0 +1,257 @@
+//! Backups of one item, and of a consistency group.
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::{ItemId, VaultId};
+use tresor_vocabulary::rule::{Rule, holds};
+
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::item_name;
+use crate::command::{DiskSpec, MachineAt, Outcome, Together};
+use crate::entry::Time;
+use crate::machines::Machine;
+use crate::reply::Refusal;
+use crate::rows::Session;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BackupJob {
+    pub item: ItemId,
+    /// Keeps the point until then, even if retention would expire it.
+    pub keep_until: Option<Time>,
+}
+
+impl JobKind for BackupJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "backup",
+            log_version: 1,
+            mode: Mode::Background,
+            host: None,
+            reach: Reach::Written,
+            point: None,
+            writes_packs: true,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        state.check_backup(self.item, spec)
+    }
+
+    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+        ("start backup", item_name(state, self.item))
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("backs up {} into vault {}", names.item, names.vault)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        let mut work = backup(grant.state, grant.session, self.item, 0)?;
+        work.keep_until = self.keep_until.map(|until| until.to_string()).unwrap_or_default();
+        Ok(match work.machine {
+            Some(_) => Message::Machines(work),
+            None => Message::Backup(work),
+        })
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        let Outcome::Backup(point) = done.outcome else {
+            return complete_machines(state, done, true);
+        };
+        state.check_commit(done.index, done.vault, done.session, point)?;
+        state.commit_point(self.item, self.keep_until, done.started, point);
+        done.owe(state, vec![point.point], point.counts);
+        state.catalogue_falls_behind(done.vault);
+        Ok(Ending::Point(point.counts, point.point))
+    }
+}
+
+/// Backs up the VMs of a consistency group that are on one host.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct GroupBackupJob {
+    pub items: Vec<ItemId>,
+    /// The number that all jobs of the group share.
+    pub moment: u64,
+    /// How many jobs the group has.
+    pub jobs: u32,
+    /// The VMs that got their points in earlier attempts. They have left `items`.
+    pub made: Vec<Made>,
+}
+
+impl JobKind for GroupBackupJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "backup",
+            log_version: 5,
+            mode: Mode::Background,
+            host: None,
+            reach: Reach::Written,
+            point: None,
+            writes_packs: true,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        state.check_together(&self.items, spec)
+    }
+
+    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+        let items: Vec<String> = self.items.iter().map(|item| item_name(state, *item)).collect();
+        ("start backup", items.join(", "))
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("backs up {} into vault {}", names.item, names.vault)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        let works = self
+            .items
+            .iter()
+            .map(|item| backup(grant.state, grant.session, *item, self.moment));
+        let mut works = works.collect::<Result<Vec<_>, _>>()?.into_iter();
+        let first = works.next().ok_or(LeaseError::Missing("every machine"))?;
+        Ok(Message::Machines(v1::BackupWork {
+            together: works.collect(),
+            ..first
+        }))
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        complete_machines(state, done, false)
+    }
+}
+
+/// What the point of a machine took, of a job that makes several.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Made {
+    /// The machine's item.
+    pub item: ItemId,
+    /// The size of its disks.
+    pub bytes_logical: u64,
+    /// What was read of them, holes left out.
+    pub bytes_read: u64,
+    /// What the vault did not have.
+    pub bytes_new: u64,
+    /// What was put into the store.
+    pub bytes_stored: u64,
+}
+
+fn complete_machines(state: &mut State, done: &Completed<'_>, is_one: bool) -> Result<Ending, Refusal> {
+    let Outcome::Machines(machines) = done.outcome else {
+        return Err(Completed::mismatch());
+    };
+    state.check_machines_done(done.index, (done.vault, done.session), done.work, machines)?;
+    state.take_machines(done.work, (done.started, done.epoch), machines);
+    let points = machines.made.iter().map(|made| made.point.point).collect();
+    done.owe(state, points, machines.counts);
+    state.note_made(done.job, machines);
+    state.catalogue_falls_behind(done.vault);
+    if !machines.failed.is_empty() {
+        state.add_stored(done.vault, machines.counts);
+        state.go_on_with_failed(done.job, machines);
+        return Ok(Ending::Settled);
+    }
+    Ok(match machines.made.first() {
+        Some(made) if is_one => Ending::Point(machines.counts, made.point.point),
+        _ => Ending::Done(machines.counts),
+    })
+}
+
+impl State {
+    pub(crate) fn check_backup(&self, id: ItemId, spec: &JobSpec) -> Result<(), Refusal> {
+        let item = self.items.known("item", &id)?;
+        if item.spec.vault != spec.vault {
+            let rule = format!("item {} is in another vault", item.spec.name);
+            return Err(Refusal::invalid("vault", rule));
+        }
+        if !item.protected {
+            return Err(Refusal::held(format!("item {} is not protected", item.spec.name)));
+        }
+        if let Some(job) = self.open_backup(id) {
+            let beside = format!(": it backs up {}", item.spec.name);
+            return Err(Refusal::exists_beside("job", job, beside));
+        }
+        // ◆ A scheduled time becomes a job only once, whichever leader saw that it was due.
+        let is_old = matches!((spec.occurrence, item.last_occurrence), (Some(due), Some(last)) if due <= last);
+        let is_old = is_old && holds(Rule::Occurrence);
+        if is_old {
+            return Err(Refusal::fenced(
+                "this occurrence of the schedule has become a job already",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// What is told of an item that is backed up. `moment`: that of its group; 0: it has none.
+fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v1::BackupWork, LeaseError> {
+    let item = state.items().get(&id).ok_or(LeaseError::Missing("the item"))?;
+    // The session pins the parent of each item: no other point may be inherited from, whatever is the newest by now.
+    let mut parent = None;
+    for pin in &session.pins {
+        let point = state
+            .points()
+            .get(pin)
+            .ok_or(LeaseError::Missing("the pinned parent"))?;
+        if point.item == id {
+            parent = Some((pin, point));
+        }
+    }
+    let point = parent.map(|(_, point)| point);
+    let together = item.spec.policy.and_then(|policy| state.together().get(&policy));
+    let together = together.filter(|_| moment != 0).copied();
+    Ok(v1::BackupWork {
+        item: id.0.to_vec().into(),
+        item_name: item.spec.name.clone(),
+        disks: item.spec.disks.iter().map(disk).collect(),
+        parent: parent.map(|(id, _)| id.0.to_vec()).unwrap_or_default().into(),
+        parent_manifest: point.map(|point| point.manifest.to_vec()).unwrap_or_default().into(),
+        parent_harmed: point.is_some_and(|point| point.harmed),
+        keep_until: String::new(),
+        allow_live: item.spec.allow_live,
+        allow_backing: item.spec.allow_backing,
+        helpers: Vec::new(),
+        machine: state.machines().get(&id).map(|row| machine(row, together, moment)),
+        together: Vec::new(),
+    })
+}
+
+fn machine(row: &Machine, together: Option<Together>, moment: u64) -> v1::MachineWork {
+    let spec = &row.spec;
+    let hook = spec.hook.as_ref();
+    let (uuid, qmp) = match &spec.at {
+        MachineAt::Libvirt(machine) => (machine.0.to_vec(), String::new()),
+        MachineAt::Qmp(socket) => (Vec::new(), socket.clone()),
+    };
+    let read_all = match row.distrusted {
+        Some(_) => "distrusted",
+        None if row.is_check_due() => "due",
+        None => "",
+    };
+    v1::MachineWork {
+        uuid: uuid.into(),
+        freeze: together
+            .map_or(spec.hold, |together| together.hold(spec.hold))
+            .word()
+            .to_owned(),
+        mounts: spec.mounts.clone(),
+        hook: hook.map(|hook| hook.name.clone()).unwrap_or_default(),
+        hook_may_fail: hook.is_some_and(|hook| hook.may_fail),
+        hook_limit_ms: hook.map_or(0, |hook| hook.limit_ms),
+        read_all: read_all.to_owned(),
+        moment,
+        qmp,
+    }
+}
+
+fn disk(disk: &DiskSpec) -> v1::Disk {
+    v1::Disk {
+        name: disk.name.clone(),
+        path: disk.path.clone(),
+        format: disk.format.clone(),
+    }
+}

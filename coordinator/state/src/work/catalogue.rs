@@ -1,0 +1,52 @@
+//! Writes a catalogue: a checkpoint of the coordinator's rows about a vault.
+
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::VaultId;
+
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::vault_name;
+use crate::reply::Refusal;
+
+pub(super) struct CatalogueJob;
+
+impl JobKind for CatalogueJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "catalogue",
+            log_version: 1,
+            mode: Mode::Background,
+            host: None,
+            reach: Reach::Main,
+            point: None,
+            writes_packs: false,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        let open = state.open_upkeep(spec.vault, false);
+        open.map_or(Ok(()), |job| Err(Refusal::exists("job", job)))
+    }
+
+    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+        ("start catalogue", vault_name(state, vault))
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("writes the catalogue of vault {}", names.vault)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        // The session's number is unique, and greater than that of every earlier catalogue.
+        let index = grant.session_id.0;
+        Ok(Message::Catalogue(v1::CatalogueWork { index }))
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        let counts = done.counts()?;
+        let written = Some((state.clock.now, done.session));
+        state.vaults.change(&done.vault, |vault| vault.catalogue = written);
+        Ok(Ending::Done(counts))
+    }
+}

@@ -1,0 +1,96 @@
+//! Creates a vault, or takes it over for this cluster.
+
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::ids::VaultId;
+
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::vault_name;
+use crate::command::{Outcome, VaultClaim, VaultOrigin};
+use crate::reply::Refusal;
+use crate::rows::{Vault, VaultState};
+
+pub(super) struct ClaimJob;
+
+impl JobKind for ClaimJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "claim",
+            log_version: 1,
+            mode: Mode::Background,
+            host: None,
+            reach: Reach::Main,
+            point: None,
+            writes_packs: false,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        let open = state.open_upkeep(spec.vault, true);
+        open.map_or(Ok(()), |job| Err(Refusal::exists("job", job)))
+    }
+
+    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+        ("claim vault", vault_name(state, vault))
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("makes or claims vault {}", names.vault)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        Ok(Message::Claim(v1::ClaimWork {
+            make: grant.vault.is_made_by_claim(),
+            ..Default::default()
+        }))
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        let vault = done.vault;
+        // ◆ The attempt claimed the main store of its start. The present one may lack both this claim and the points that were read.
+        if state.is_of_former_main(vault, done.session) {
+            return Err(Refusal::held("the vault has another main store since"));
+        }
+        let (claim, damage, list) = match done.outcome {
+            Outcome::Claimed(claim) => (*claim, None, None),
+            Outcome::TakenOver { claim, damage } => (*claim, Some(damage), None),
+            Outcome::Adopted(found) => (found.claim, Some(&found.damage), Some(found.list)),
+            _ => return Err(Completed::mismatch()),
+        };
+        state.set_claim(vault, claim)?;
+        if let Some(damage) = damage {
+            state.note_damage(vault, damage, false);
+        }
+        state.sweep_under_claim(vault, list);
+        state.find_stores_again(vault, done.inherited);
+        Ok(Ending::Done(Counts::default()))
+    }
+}
+
+impl Vault {
+    /// Whether a claim job creates the vault. A vault that was claimed before exists, so the job takes it over.
+    pub fn is_made_by_claim(&self) -> bool {
+        self.spec.origin == VaultOrigin::Make && !matches!(self.state, VaultState::Ready(_))
+    }
+}
+
+impl State {
+    fn set_claim(&mut self, id: VaultId, claim: VaultClaim) -> Result<(), Refusal> {
+        let vault = self.vaults.known("vault", &id)?;
+        // The same claim may be found again by a second attempt; a lower one, or another of its rank, is not ours any more.
+        if let VaultState::Ready(before) = vault.state
+            && claim != before
+            && claim.n <= before.n
+        {
+            let why = format!("vault {} has claim {} already", vault.spec.name, before.n);
+            return Err(Refusal::fenced(why));
+        }
+        self.vaults.change(&id, |vault| vault.state = VaultState::Ready(claim));
+        self.clear_fault(id, None);
+        self.clock.vaults = self.clock.applied;
+        self.catalogue_falls_behind(id);
+        Ok(())
+    }
+}

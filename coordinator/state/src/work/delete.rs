@@ -1,0 +1,75 @@
+//! Deletes a vault's data. The header and the claims go in a second attempt, when the log knows that all else is gone.
+
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::ids::{JobId, VaultId};
+
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::{Described, vault_name};
+use crate::reply::{Refusal, Reply};
+use crate::rows::VaultState;
+
+pub(super) struct DeleteJob;
+
+impl JobKind for DeleteJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "delete",
+            log_version: 4,
+            mode: Mode::Background,
+            host: None,
+            reach: Reach::Main,
+            point: None,
+            writes_packs: false,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        let open = state.open_deletion(spec.vault);
+        open.map_or(Ok(()), |job| Err(Refusal::exists("job", job)))
+    }
+
+    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+        ("delete data", vault_name(state, vault))
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("deletes the data of vault {}", names.vault)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        let is_empty = matches!(grant.vault.state, VaultState::Deleting { is_empty: true, .. });
+        Ok(Message::Delete(v1::DeleteWork { is_empty }))
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        let counts = done.counts()?;
+        if state.goes_on_deleting(done.vault) {
+            return Ok(Ending::Again(counts));
+        }
+        state.note_deletion(done.job, counts);
+        Ok(Ending::Done(counts))
+    }
+}
+
+impl State {
+    /// The audit trail says that data were deleted, and who wanted it.
+    fn note_deletion(&mut self, id: JobId, last: Counts) {
+        if let Some(job) = self.jobs.get(&id) {
+            let name = self.vaults.get(&job.spec.vault).map_or("?", |vault| &vault.spec.name);
+            let mut counts = job.counts;
+            counts += last;
+            let mut what = format!("vault {name}: {} objects", counts.requests.delete);
+            if !self
+                .stores_with(job.spec.vault, |lifecycle| lifecycle.has_versions)
+                .is_empty()
+            {
+                what.push_str("; their old versions stay in the bucket");
+            }
+            let by = job.by.clone();
+            self.remember(Described::new("data deleted", &what), &by, &Reply::Done);
+        }
+    }
+}

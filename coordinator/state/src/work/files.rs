@@ -1,0 +1,60 @@
+//! Opens a point for file-level restore.
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::{PointId, VaultId};
+
+use super::kind::pinned;
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::point_name;
+use crate::reply::Refusal;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FilesJob {
+    pub point: PointId,
+    /// The name of the worker.
+    pub host: String,
+}
+
+impl JobKind for FilesJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "files",
+            log_version: 8,
+            mode: Mode::Export,
+            host: Some(&self.host),
+            reach: Reach::Any,
+            point: Some(self.point),
+            writes_packs: false,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        state.check_reader(self.point, &self.host, spec)
+    }
+
+    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+        let what = format!("{} on {}", point_name(state, self.point), self.host);
+        ("open files", what)
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("reads files of point {} of {} on {}", self.point, names.item, self.host)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        let row = pinned(grant.state, self.point)?;
+        Ok(Message::Files(v1::FilesWork {
+            point: self.point.0.to_vec().into(),
+            item: row.item.0.to_vec().into(),
+            manifest: row.manifest.to_vec().into(),
+            ..Default::default()
+        }))
+    }
+
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        done.counts().map(Ending::Done)
+    }
+}

@@ -1,0 +1,72 @@
+//! Writes the next revision of a vault's keys.
+//!
+//! The log never has the revision itself, because a removed secret and an old revision together give the keys.
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::VaultId;
+
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::vault_name;
+use crate::reply::Refusal;
+use crate::texts::{check_blob, check_line};
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct KeysJob {
+    /// The revision's name in the store.
+    pub revision: String,
+    /// The change, for people.
+    pub what: String,
+    /// The vault's next `VaultSpec::key`: the key of the home's new key file, wrapped by the cluster key. Empty: unchanged.
+    pub key: Vec<u8>,
+}
+
+impl JobKind for KeysJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "keys",
+            log_version: 4,
+            mode: Mode::Background,
+            host: None,
+            reach: Reach::Main,
+            point: None,
+            writes_packs: false,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, _: &State, _: &JobSpec) -> Result<(), Refusal> {
+        check_line("name", &self.revision)?;
+        check_line("what", &self.what)?;
+        check_blob("key", &self.key)
+    }
+
+    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+        ("change keys", format!("{}: {}", vault_name(state, vault), self.what))
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("changes the keys of vault {}: {}", names.vault, self.what)
+    }
+
+    fn lease(&self, _: &Grant<'_>) -> Result<Message, LeaseError> {
+        Ok(Message::Keys(v1::KeysWork {
+            name: self.revision.clone(),
+            ..Default::default()
+        }))
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        let counts = done.counts()?;
+        if !self.key.is_empty() {
+            state
+                .vaults
+                .change(&done.vault, |vault| vault.spec.key.clone_from(&self.key));
+            // This makes workers fetch the new key.
+            state.clock.vaults = state.clock.applied;
+        }
+        state.owe_keys(done.vault, done.placed);
+        Ok(Ending::Done(counts))
+    }
+}

@@ -1,0 +1,213 @@
+//! The kinds of jobs. Each kind has one file here, with its payload and its [`JobKind`].
+
+mod backup;
+mod catalogue;
+mod claim;
+mod delete;
+mod files;
+mod keys;
+mod kind;
+mod restore;
+mod serve;
+mod store;
+mod sweep;
+mod verify;
+
+use serde::{Deserialize, Serialize};
+use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
+
+use super::entry::Time;
+
+pub use backup::{BackupJob, GroupBackupJob, Made};
+pub use files::FilesJob;
+pub use keys::KeysJob;
+pub(crate) use kind::{Completed, Ending};
+pub use kind::{Grant, JobKind, JobProfile, LeaseError, Mode, Names, Notice, Reach};
+pub use restore::{InstantRestoreJob, MachineRestoreJob, MachineTarget, RestoreJob, RestoreTarget};
+pub use serve::ServeJob;
+pub use store::StoreJob;
+pub use sweep::SweepJob;
+pub use verify::VerifyJob;
+
+/// Every [`JobProfile::word`]. Metrics show a series for each, before the first such job ends.
+pub const WORDS: &[&str] = &[
+    "backup",
+    "restore",
+    "verify",
+    "claim",
+    "catalogue",
+    "keys",
+    "delete",
+    "sweep",
+    "copy",
+    "serve",
+    "files",
+];
+
+/// Which of two waiting jobs goes first: the greater one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Urgency {
+    /// [`Work::is_awaited`].
+    pub is_awaited: bool,
+    /// [`JobSpec::priority`].
+    pub priority: i32,
+}
+
+/// Work to be done.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct JobSpec {
+    /// The vault.
+    pub vault: VaultId,
+    /// What.
+    pub work: Work,
+    /// Greater goes first, after those that somebody waits for ([`Urgency`]). 0 is normal.
+    pub priority: i32,
+    /// Not before.
+    pub not_before: Time,
+    /// The occurrence of the item's schedule, if that is why.
+    pub occurrence: Option<Time>,
+}
+
+impl JobSpec {
+    /// Work that may begin now.
+    pub fn at_once(vault: VaultId, work: Work, now: Time) -> Self {
+        Self {
+            vault,
+            work,
+            priority: 0,
+            not_before: now,
+            occurrence: None,
+        }
+    }
+
+    /// How soon the job gets a worker, compared with others.
+    pub fn urgency(&self) -> Urgency {
+        Urgency {
+            is_awaited: self.work.is_awaited(),
+            priority: self.priority,
+        }
+    }
+}
+
+/// What a job does. The order of the variants and of their fields is part of the log's format, so new variants come last.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub enum Work {
+    Backup(BackupJob),
+    Restore(RestoreJob),
+    Verify(VerifyJob),
+    Claim,
+    Catalogue,
+    Keys(KeysJob),
+    Delete,
+    Together(GroupBackupJob),
+    RestoreMachine(MachineRestoreJob),
+    Sweep(SweepJob),
+    Store(StoreJob),
+    Serve(ServeJob),
+    Files(FilesJob),
+    StartMachine(InstantRestoreJob),
+}
+
+impl Work {
+    pub fn kind(&self) -> &dyn JobKind {
+        match self {
+            Self::Backup(job) => job,
+            Self::Restore(job) => job,
+            Self::Verify(job) => job,
+            Self::Claim => &claim::ClaimJob,
+            Self::Catalogue => &catalogue::CatalogueJob,
+            Self::Keys(job) => job,
+            Self::Delete => &delete::DeleteJob,
+            Self::Together(job) => job,
+            Self::RestoreMachine(job) => job,
+            Self::Sweep(job) => job,
+            Self::Store(job) => job,
+            Self::Serve(job) => job,
+            Self::Files(job) => job,
+            Self::StartMachine(job) => job,
+        }
+    }
+
+    pub fn profile(&self) -> JobProfile<'_> {
+        self.kind().profile()
+    }
+
+    /// Whether it runs without a permit, in a process that may outlive the worker. See [`Mode::Detached`].
+    pub fn is_apart(&self) -> bool {
+        matches!(self.profile().mode, Mode::Detached | Mode::Export)
+    }
+
+    /// Whether somebody waits for the data. After the loss of a host, hundreds of backups may wait, and none is as urgent as one restore.
+    pub fn is_awaited(&self) -> bool {
+        self.profile().mode != Mode::Background
+    }
+
+    /// Whether the command that asked for it does the work in standalone mode. See [`Mode::Export`].
+    pub fn is_done_by_command(&self) -> bool {
+        self.profile().mode == Mode::Export
+    }
+
+    pub fn writes_packs(&self) -> bool {
+        self.profile().writes_packs
+    }
+
+    pub fn point(&self) -> Option<PointId> {
+        self.profile().point
+    }
+
+    pub fn reach(&self) -> Reach {
+        self.profile().reach
+    }
+
+    pub fn host(&self) -> Option<&str> {
+        self.profile().host
+    }
+
+    /// ◆ Gives several machines a moment of their own, by a log index that nothing else has as its number. Others of their group may have had theirs by now,
+    /// and no point may claim to be of the same moment.
+    pub(super) fn part(&mut self, index: u64) {
+        if let Self::Together(GroupBackupJob { moment, jobs, .. }) = self {
+            (*moment, *jobs) = (index, 1);
+        }
+    }
+
+    /// The items that it backs up; none, if it does something else.
+    pub fn items(&self) -> &[ItemId] {
+        match self {
+            Self::Backup(BackupJob { item, .. }) => std::slice::from_ref(item),
+            Self::Together(GroupBackupJob { items, .. }) => items,
+            _ => &[],
+        }
+    }
+
+    /// The items that it backs up, and those that it has backed up in earlier attempts.
+    pub fn all_items(&self) -> Vec<ItemId> {
+        let mut all: Vec<ItemId> = self.made().iter().map(|made| made.item).collect();
+        let others = self.items().iter().filter(|item| !all.contains(item));
+        let others: Vec<ItemId> = others.copied().collect();
+        all.extend(others);
+        all
+    }
+
+    /// Machines that have their points, of a job of several.
+    pub fn made(&self) -> &[Made] {
+        match self {
+            Self::Together(GroupBackupJob { made, .. }) => made,
+            _ => &[],
+        }
+    }
+
+    /// The point that it restores, on which worker, and how.
+    pub fn restore(&self) -> Option<(PointId, &str, &RestoreTarget)> {
+        match self {
+            Self::Restore(RestoreJob { point, host, target })
+            | Self::RestoreMachine(MachineRestoreJob {
+                point, host, target, ..
+            })
+            | Self::StartMachine(InstantRestoreJob {
+                point, host, target, ..
+            }) => Some((*point, host, target)),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Restores of disks and of whole VMs, and instant recovery.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::{PointId, VaultId};
+
+use super::kind::pinned;
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Notice, Reach};
+use crate::State;
+use crate::audit::point_name;
+use crate::reply::Refusal;
+use crate::texts::{check_label, check_labels, check_line, check_path};
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RestoreJob {
+    pub point: PointId,
+    /// The name of the worker.
+    pub host: String,
+    pub target: RestoreTarget,
+}
+
+impl JobKind for RestoreJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "restore",
+            log_version: 1,
+            mode: Mode::Awaited,
+            host: Some(&self.host),
+            reach: Reach::Any,
+            point: Some(self.point),
+            writes_packs: false,
+            notice: Some(Notice::RestoreFailed),
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        state.check_restore(self.point, &self.host, &self.target, spec)
+    }
+
+    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+        audit(state, self.point, &self.host, &self.target)
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        let Self { point, host, target } = self;
+        format!("restores point {point} of {} to {host}:{}", names.item, target.path)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        self.target.message(grant.state, self.point).map(Message::Restore)
+    }
+
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        done.counts().map(Ending::Done)
+    }
+}
+
+/// Restores all disks, and defines a VM with them.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct MachineRestoreJob {
+    pub point: PointId,
+    /// The name of the worker.
+    pub host: String,
+    pub target: RestoreTarget,
+    pub machine: MachineTarget,
+}
+
+impl JobKind for MachineRestoreJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "restore",
+            log_version: 5,
+            mode: Mode::Awaited,
+            host: Some(&self.host),
+            reach: Reach::Any,
+            point: Some(self.point),
+            writes_packs: false,
+            notice: Some(Notice::RestoreFailed),
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        check_machine_target(&self.target, &self.machine)?;
+        state.check_restore(self.point, &self.host, &self.target, spec)
+    }
+
+    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+        audit(state, self.point, &self.host, &self.target)
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        let Self { point, host, .. } = self;
+        let (item, path, machine) = (&names.item, &self.target.path, (names.shorten)(&self.machine.name));
+        format!("restores point {point} of {item} to {host}:{path}, and defines machine {machine} there")
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        Ok(Message::RestoreMachine(v1::RestoreWork {
+            machine: Some(self.machine.message()),
+            ..self.target.message(grant.state, self.point)?
+        }))
+    }
+
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        done.counts().map(Ending::Done)
+    }
+}
+
+/// Starts a VM from a point at once, and writes its disks while it runs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct InstantRestoreJob {
+    pub point: PointId,
+    /// The name of the worker.
+    pub host: String,
+    pub target: RestoreTarget,
+    pub machine: MachineTarget,
+}
+
+impl JobKind for InstantRestoreJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "restore",
+            log_version: 8,
+            mode: Mode::Detached,
+            host: Some(&self.host),
+            reach: Reach::Any,
+            point: Some(self.point),
+            writes_packs: false,
+            notice: Some(Notice::RestoreFailed),
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        check_machine_target(&self.target, &self.machine)?;
+        state.check_restore(self.point, &self.host, &self.target, spec)
+    }
+
+    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+        audit(state, self.point, &self.host, &self.target)
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        let Self { point, host, .. } = self;
+        let (item, path, machine) = (&names.item, &self.target.path, (names.shorten)(&self.machine.name));
+        format!(
+            "starts machine {machine} on {host} from point {point} of {item}, and writes its disks to {path} while it runs"
+        )
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        Ok(Message::StartMachine(v1::RestoreWork {
+            machine: Some(self.machine.message()),
+            ..self.target.message(grant.state, self.point)?
+        }))
+    }
+
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        done.counts().map(Ending::Done)
+    }
+}
+
+/// A machine that is made of a point.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineTarget {
+    /// Its name.
+    pub name: String,
+    /// It keeps the UUID and the MAC addresses of the point.
+    pub same_identity: bool,
+    /// The host's network for each network of the point; cards of others come up disconnected.
+    pub networks: BTreeMap<String, String>,
+    /// It is started at the end.
+    pub start: bool,
+}
+
+/// Where and how a restore writes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreTarget {
+    /// The disk's name; empty: all disks.
+    pub disk: String,
+    /// A file for one disk, a folder for several.
+    pub path: String,
+    /// `raw`, `qcow2`, …; empty: by the extension.
+    pub format: String,
+    /// An existing target is replaced.
+    pub overwrite: bool,
+    /// An existing target is compared, and only what differs is written.
+    pub in_place: bool,
+}
+
+impl MachineTarget {
+    fn message(&self) -> v1::MachineTarget {
+        v1::MachineTarget {
+            name: self.name.clone(),
+            same_identity: self.same_identity,
+            networks: self.networks.clone(),
+            start: self.start,
+        }
+    }
+}
+
+impl RestoreTarget {
+    pub fn message(&self, state: &State, id: PointId) -> Result<v1::RestoreWork, LeaseError> {
+        let point = pinned(state, id)?;
+        Ok(v1::RestoreWork {
+            point: id.0.to_vec().into(),
+            item: point.item.0.to_vec().into(),
+            manifest: point.manifest.to_vec().into(),
+            disk: self.disk.clone(),
+            path: self.path.clone(),
+            format: self.format.clone(),
+            overwrite: self.overwrite,
+            in_place: self.in_place,
+            machine: None,
+        })
+    }
+}
+
+fn audit(state: &State, point: PointId, host: &str, target: &RestoreTarget) -> (&'static str, String) {
+    let object = format!("{} to {host}:{}", point_name(state, point), target.path);
+    ("start restore", object)
+}
+
+impl State {
+    fn check_restore(&self, point: PointId, host: &str, target: &RestoreTarget, spec: &JobSpec) -> Result<(), Refusal> {
+        self.check_reader(point, host, spec)?;
+        check_path("path", &target.path)?;
+        check_line("disk", &target.disk)?;
+        check_line("format", &target.format)?;
+        if target.overwrite && target.in_place {
+            let rule = "does not go together with in_place; choose one";
+            return Err(Refusal::invalid("overwrite", rule));
+        }
+        // Two restores to one place would overwrite each other.
+        match self.open_restore(host, &target.path) {
+            Some(job) => {
+                let beside = format!(": it restores to {host}:{}", target.path);
+                Err(Refusal::exists_beside("job", job, beside))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn check_machine_target(target: &RestoreTarget, machine: &MachineTarget) -> Result<(), Refusal> {
+    check_label("machine.name", &machine.name)?;
+    check_labels("machine.networks", &machine.networks)?;
+    if !target.disk.is_empty() {
+        return Err(Refusal::invalid(
+            "disk",
+            "does not go together with machine, which needs all disks",
+        ));
+    }
+    Ok(())
+}

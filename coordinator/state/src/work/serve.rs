@@ -1,0 +1,71 @@
+//! Exports a point's disks over NBD, until somebody cancels the job.
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::{PointId, VaultId};
+
+use super::kind::pinned;
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::point_name;
+use crate::reply::Refusal;
+use crate::texts::{check_batch, check_label};
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ServeJob {
+    pub point: PointId,
+    /// The name of the worker.
+    pub host: String,
+    /// Empty: all disks.
+    pub disks: Vec<String>,
+    /// `tls` for a port of the host, or empty for a socket there.
+    pub listen: String,
+}
+
+impl JobKind for ServeJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "serve",
+            log_version: 8,
+            mode: Mode::Export,
+            host: Some(&self.host),
+            reach: Reach::Any,
+            point: Some(self.point),
+            writes_packs: false,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        check_batch("disks", &self.disks)?;
+        self.disks.iter().try_for_each(|disk| check_label("disks", disk))?;
+        if !["", "tls"].contains(&self.listen.as_str()) {
+            return Err(Refusal::invalid("listen", "is tls, or empty"));
+        }
+        state.check_reader(self.point, &self.host, spec)
+    }
+
+    fn audit(&self, state: &State, _: VaultId) -> (&'static str, String) {
+        let what = format!("{} on {}", point_name(state, self.point), self.host);
+        ("serve point", what)
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("serves point {} of {} on {}", self.point, names.item, self.host)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        let row = pinned(grant.state, self.point)?;
+        Ok(Message::Serve(v1::ServeWork {
+            point: self.point.0.to_vec().into(),
+            item: row.item.0.to_vec().into(),
+            manifest: row.manifest.to_vec().into(),
+            disks: self.disks.clone(),
+            listen: self.listen.clone(),
+        }))
+    }
+
+    fn complete(&self, _: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        done.counts().map(Ending::Done)
+    }
+}

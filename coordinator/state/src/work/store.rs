@@ -1,0 +1,127 @@
+//! Replicates to, verifies or empties one store of a vault that has several.
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::VaultId;
+
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::store_name;
+use crate::command::{Outcome, StoreTask};
+use crate::conditions::CONDITIONS_FORM;
+use crate::reply::Refusal;
+use crate::texts::check_batch;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct StoreJob {
+    pub store: u16,
+    pub task: StoreTask,
+}
+
+impl JobKind for StoreJob {
+    fn profile(&self) -> JobProfile<'_> {
+        let (word, log_version) = match self.task {
+            StoreTask::Copy => ("copy", 7),
+            StoreTask::Verify(_) | StoreTask::Test => ("verify", 7),
+            StoreTask::Check => ("verify", CONDITIONS_FORM),
+            StoreTask::Empty => ("delete", 7),
+        };
+        JobProfile {
+            word,
+            log_version,
+            mode: Mode::Background,
+            host: None,
+            reach: Reach::One(self.store, self.task),
+            point: None,
+            writes_packs: false,
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        state.check_store_task(spec.vault, self.store, self.task)
+    }
+
+    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+        let action = match self.task {
+            StoreTask::Copy => "copy to store",
+            StoreTask::Verify(_) | StoreTask::Test | StoreTask::Check => "verify store",
+            StoreTask::Empty => "delete data of store",
+        };
+        (action, store_name(state, vault, self.store))
+    }
+
+    fn describe(&self, state: &State, names: &Names) -> String {
+        let row = state
+            .stores
+            .get(&names.vault_id)
+            .and_then(|row| row.stores.get(&self.store));
+        let url = (names.shorten)(row.map_or("?", |store| &store.url));
+        let does = match self.task {
+            StoreTask::Copy => "copies what is missing to",
+            StoreTask::Verify(_) => "verifies",
+            StoreTask::Test => "tests whether a point can be restored from",
+            StoreTask::Empty => "deletes the data in",
+            StoreTask::Check => "checks which points can be restored from",
+        };
+        format!("{does} store {url} of vault {}", names.vault)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        store_work(grant.state, grant.vault_id, self.store, self.task).map(Message::Store)
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        let (vault, store) = (done.vault, self.store);
+        Ok(Ending::Done(match (done.outcome, self.task) {
+            (Outcome::Copied { counts, copied }, StoreTask::Copy) => {
+                state.take_copied(done.index, (vault, store), done.session, copied)?;
+                let read = done.placed.map_or(&[][..], |placed| &placed.whole_in);
+                state.note_keyed((vault, store), done.session, read);
+                *counts
+            }
+            (Outcome::Examined(found), StoreTask::Verify(_) | StoreTask::Test) => {
+                check_batch("harmed", &found.harmed)?;
+                state.take_store_findings(done.index, (done.job, done.session), (vault, store, self.task), found);
+                found.counts
+            }
+            (Outcome::Examined(found), StoreTask::Check) => {
+                check_batch("harmed", &found.harmed)?;
+                let surprises = found
+                    .harmed
+                    .iter()
+                    .filter(|point| state.is_believed_in(vault, store, **point));
+                let findings = surprises.count() as u64 + u64::from(!found.is_all);
+                state.change_job(done.job, |job| job.findings = findings);
+                found.counts
+            }
+            (Outcome::Done { counts }, StoreTask::Empty) => {
+                state.forget_store(vault, store);
+                *counts
+            }
+            _ => return Err(Completed::mismatch()),
+        }))
+    }
+}
+
+fn store_work(state: &State, vault: VaultId, number: u16, task: StoreTask) -> Result<v1::StoreWork, LeaseError> {
+    let row = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
+    let row = row.ok_or(LeaseError::Missing("the store"))?;
+    let (task, level) = match task {
+        StoreTask::Copy => ("copy", ""),
+        StoreTask::Verify(level) => ("verify", level.word()),
+        StoreTask::Test => ("test", ""),
+        StoreTask::Empty => ("empty", ""),
+        StoreTask::Check => ("check", ""),
+    };
+    Ok(v1::StoreWork {
+        store: number.into(),
+        task: task.to_owned(),
+        level: level.to_owned(),
+        done: row.done,
+        whole: row.level,
+        passed: row.passed,
+        swept: row.swept,
+        keeps: state.keeps_all(vault),
+    })
+}

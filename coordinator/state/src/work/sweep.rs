@@ -1,0 +1,113 @@
+//! One part of a garbage collection run.
+//!
+//! The job pins no point: a point that is purged during a run stays in the store until the next run.
+
+use serde::{Deserialize, Serialize};
+use tresor_proto::v1::{self, lease::Work as Message};
+use tresor_vocabulary::ids::{SessionId, VaultId};
+
+use super::{Completed, Ending, Grant, JobKind, JobProfile, JobSpec, LeaseError, Mode, Names, Reach};
+use crate::State;
+use crate::audit::vault_name;
+use crate::command::{Outcome, SweepKind, SweepPart};
+use crate::reply::Refusal;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SweepJob {
+    /// The index of the entry that began the run.
+    pub begin: u64,
+    pub part: SweepPart,
+}
+
+impl JobKind for SweepJob {
+    fn profile(&self) -> JobProfile<'_> {
+        JobProfile {
+            word: "sweep",
+            log_version: 6,
+            mode: Mode::Background,
+            host: None,
+            reach: Reach::Main,
+            point: None,
+            writes_packs: self.part.writes_packs(),
+            notice: None,
+        }
+    }
+
+    fn admit(&self, state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+        state.check_part(spec.vault, self.begin, self.part)
+    }
+
+    fn audit(&self, state: &State, vault: VaultId) -> (&'static str, String) {
+        let what = format!(
+            "{}, {} of cycle {}",
+            vault_name(state, vault),
+            self.part.word(),
+            self.begin
+        );
+        ("free space", what)
+    }
+
+    fn describe(&self, _: &State, names: &Names) -> String {
+        format!("{} vault {}", sweep_text(self.part), names.vault)
+    }
+
+    fn lease(&self, grant: &Grant<'_>) -> Result<Message, LeaseError> {
+        sweep(grant.state, grant.vault_id, self.begin, self.part).map(Message::Sweep)
+    }
+
+    fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
+        let Outcome::Swept(swept) = done.outcome else {
+            return Err(Completed::mismatch());
+        };
+        state.take_part(done.index, done.session, done.vault, (self.begin, self.part), swept)?;
+        done.owe(state, Vec::new(), swept.counts);
+        Ok(Ending::Done(swept.counts))
+    }
+}
+
+fn sweep_text(part: SweepPart) -> &'static str {
+    match part {
+        SweepPart::Alone => "finds what nobody needs any more in",
+        SweepPart::Names => "reads the names of all packs of",
+        SweepPart::Mark { .. } => "marks what points need in",
+        SweepPart::Move { .. } => "moves what is still needed of packs that go from",
+        SweepPart::List => "lists the packs that can go from",
+        SweepPart::Delete => "deletes what nobody needs any more from",
+    }
+}
+
+fn sweep(state: &State, vault: VaultId, begin: u64, part: SweepPart) -> Result<v1::SweepWork, LeaseError> {
+    let cycle = state.sweeps().get(&vault).and_then(|row| row.cycle.as_ref());
+    let cycle = cycle.filter(|cycle| cycle.begin == begin).ok_or(LeaseError::Ended)?;
+    let spec = &cycle.spec;
+    let made = |begin: u64| {
+        move |(part, session): &(SweepPart, SessionId)| v1::PaperOf {
+            part: part.word().to_owned(),
+            number: part.number(),
+            begin,
+            session: session.0,
+        }
+    };
+    let earlier = cycle
+        .marks
+        .iter()
+        .flat_map(|marks| marks.parts.iter().map(made(marks.begin)));
+    Ok(v1::SweepWork {
+        begin,
+        part: part.word().to_owned(),
+        number: part.number(),
+        parts: match part {
+            SweepPart::Mark { .. } => spec.marks,
+            SweepPart::Move { .. } => spec.moves,
+            _ => 1,
+        },
+        open: cycle.open.iter().map(|session| session.0).collect(),
+        papers: earlier.chain(cycle.done.iter().map(made(begin))).collect(),
+        ripe: spec.ripe,
+        young: spec.young,
+        moves_max: spec.moves_max,
+        dry: spec.kind == SweepKind::Dry,
+        urgent: spec.is_urgent,
+        returned: state.keeps_all(vault),
+    })
+}
