@@ -1,12 +1,28 @@
-//! Compiles the messages and services of `proto/` without a `protoc` on the machine.
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! Compiles the messages and services of `proto/` without a `protoc` on the host, and generates the lists of calls.
+//!
+//! A method's permission is a comment after it: `// permission: ReadState`. A custom option would import `descriptor.proto`, and clients
+//! that compile our files without that import would break.
+
+use std::error::Error;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use prost::Message as _;
+use protox::prost_reflect::{DescriptorPool, Kind, MethodDescriptor};
+
+/// The services of a coordinator. Each of their methods must name a permission.
+const GUARDED: [&str; 4] = ["Admin", "Agent", "Join", "Peer"];
+
+fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = ["admin", "agent", "files", "join", "objects", "parts", "peer", "slots"]
         .map(|name| format!("proto/tresor/v1/{name}.proto"));
     let set = protox::compile(&files, ["proto"])?;
-    let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
-    // For reflection: whoever has the address can ask what may be called.
-    std::fs::write(out.join("tresor.v1.bin"), prost_bytes(&set))?;
+    let out = PathBuf::from(std::env::var("OUT_DIR")?);
+    // For reflection.
+    std::fs::write(out.join("tresor.v1.bin"), set.encode_to_vec())?;
+    let pool = DescriptorPool::from_file_descriptor_set(set.clone())?;
+    std::fs::write(out.join("calls.rs"), macros(&pool)?)?;
     tonic_prost_build::configure()
         .btree_map(".")
         .bytes(".")
@@ -14,6 +30,66 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-fn prost_bytes(set: &impl prost::Message) -> Vec<u8> {
-    set.encode_to_vec()
+/// The macros that `src/lib.rs` describes.
+fn macros(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+    let (mut permissions, mut calls, mut streams) = (String::new(), String::new(), String::new());
+    for service in pool.services().filter(|service| GUARDED.contains(&service.name())) {
+        for method in service.methods() {
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            let note = note(&method).ok_or_else(|| format!("{path} needs a comment `// permission: …` after it"))?;
+            let permission = note.strip_suffix(", slow").unwrap_or(&note);
+            writeln!(permissions, "{path:?} {permission};")?;
+            if service.name() == "Admin" {
+                let rows = if method.is_server_streaming() {
+                    &mut streams
+                } else {
+                    &mut calls
+                };
+                writeln!(rows, "{}", call(&method, permission != note))?;
+            }
+        }
+    }
+    let define = |name: &str, rows: &str| {
+        format!(
+            "#[doc(hidden)]\n#[macro_export]\nmacro_rules! {name} {{ ($with:ident) => {{ $with! {{\n{rows}}} }} }}\n"
+        )
+    };
+    Ok(define("permissions", &permissions) + &define("admin_calls", &calls) + &define("admin_streams", &streams))
+}
+
+/// The text after `permission:` in the comment that follows a method.
+fn note(method: &MethodDescriptor) -> Option<String> {
+    let file = method.parent_file();
+    let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
+    let location = locations.iter().find(|location| location.path == method.path())?;
+    Some(
+        location
+            .trailing_comments()
+            .trim()
+            .strip_prefix("permission: ")?
+            .to_owned(),
+    )
+}
+
+fn call(method: &MethodDescriptor, is_slow: bool) -> String {
+    let mut name = String::new();
+    for letter in method.name().chars() {
+        if letter.is_uppercase() && !name.is_empty() {
+            name.push('_');
+        }
+        name.push(letter.to_ascii_lowercase());
+    }
+    let (input, output) = (method.input(), method.output());
+    let (keys, fields): (Vec<_>, Vec<_>) = input.fields().partition(|field| field.name() == "idempotency_key");
+    let key = if keys.is_empty() { "" } else { "idempotency_key" };
+    let only = match fields.as_slice() {
+        [field] if !field.is_list() && field.kind() == Kind::String => format!("{}: &str", field.name()),
+        [field] if !field.is_list() && field.kind() == Kind::Uint64 => format!("{}: u64", field.name()),
+        _ => String::new(),
+    };
+    format!(
+        "{name}({}) -> {}, key [{key}], only [{only}], slow {is_slow};",
+        input.name(),
+        output.name()
+    )
 }

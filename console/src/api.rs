@@ -140,83 +140,19 @@ impl From<Status> for Trouble {
     }
 }
 
-impl Api {
-    pub(crate) async fn plan_restore(&self, request: v1::StartRestoreRequest) -> Result<v1::RestorePlan, Trouble> {
-        let call = |mut client: Client| {
-            let request = request.clone();
-            async move { client.plan_restore(request).await }
-        };
-        Box::pin(self.repeat(LOOK, call)).await
-    }
-}
-
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $answer:ident;)*) => {
+    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
+        #[allow(dead_code, reason = "the pages use only some calls")]
         impl Api {
             $(pub(crate) async fn $name(&self, request: v1::$request) -> Result<v1::$answer, Trouble> {
                 let call = |mut client: Client| {
                     let request = request.clone();
                     async move { client.$name(request).await }
                 };
-                Box::pin(self.repeat(TRY, call)).await
+                Box::pin(self.repeat(if $slow { LOOK } else { TRY }, call)).await
             })*
         }
     };
 }
 
-calls! {
-    who_am_i(WhoAmIRequest) -> WhoAmIResponse;
-    get_status(GetStatusRequest) -> StatusReport;
-    start_session(StartSessionRequest) -> NewToken;
-    end_session(EndSessionRequest) -> Empty;
-
-    explain(ExplainRequest) -> ExplainResponse;
-    get_item(GetItemRequest) -> Item;
-    list_items(ListItemsRequest) -> ListItemsResponse;
-    protect_item(ProtectItemRequest) -> Item;
-    update_item(UpdateItemRequest) -> Item;
-    unprotect_item(UnprotectItemRequest) -> Item;
-    list_machines(ListMachinesRequest) -> ListMachinesResponse;
-    get_point(GetPointRequest) -> Point;
-    list_points(ListPointsRequest) -> ListPointsResponse;
-    hold_point(HoldPointRequest) -> Point;
-    release_point(ReleasePointRequest) -> Point;
-    remove_point(RemovePointRequest) -> Point;
-    undelete_point(UndeletePointRequest) -> Point;
-
-    start_backup(StartBackupRequest) -> Job;
-    start_restore(StartRestoreRequest) -> Job;
-    start_verify(StartVerifyRequest) -> Job;
-    open_files(OpenFilesRequest) -> FilesOpened;
-    get_job(GetJobRequest) -> Job;
-    get_job_log(GetJobLogRequest) -> JobLog;
-    list_jobs(ListJobsRequest) -> ListJobsResponse;
-    cancel_job(CancelJobRequest) -> Job;
-    retry_job(RetryJobRequest) -> Job;
-
-    list_policies(ListPoliciesRequest) -> ListPoliciesResponse;
-    get_policy(GetPolicyRequest) -> Policy;
-    create_policy(CreatePolicyRequest) -> Policy;
-    update_policy(UpdatePolicyRequest) -> Policy;
-    remove_policy(RemovePolicyRequest) -> Empty;
-    preview_policy(PreviewPolicyRequest) -> PreviewPolicyResponse;
-
-    list_vaults(ListVaultsRequest) -> ListVaultsResponse;
-    get_vault(GetVaultRequest) -> Vault;
-    sweep_vault(SweepVaultRequest) -> Sweep;
-    add_store(AddStoreRequest) -> Store;
-    fail_over(FailOverRequest) -> FailOverResponse;
-
-    list_workers(ListWorkersRequest) -> ListWorkersResponse;
-    get_worker(GetWorkerRequest) -> Worker;
-    drain_worker(DrainWorkerRequest) -> Worker;
-    remove_worker(RemoveWorkerRequest) -> Empty;
-    list_coordinators(ListCoordinatorsRequest) -> ListCoordinatorsResponse;
-    list_limits(ListLimitsRequest) -> ListLimitsResponse;
-    set_limit(SetLimitRequest) -> LimitRow;
-    remove_limit(RemoveLimitRequest) -> Empty;
-    create_join_token(CreateJoinTokenRequest) -> NewToken;
-
-    list_audit(ListAuditRequest) -> ListAuditResponse;
-    verify_audit(VerifyAuditRequest) -> VerifyAuditResponse;
-}
+tresor_proto::admin_calls!(calls);

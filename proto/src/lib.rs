@@ -7,6 +7,15 @@
 //! **Versions.** A field keeps its meaning and its number for ever. New fields mean nothing where they are missing. A
 //! coordinator works with workers that are one minor version older or newer.
 //!
+//! **Lists of calls.** The build generates three macros. Each takes the name of another macro, and calls it with one row for each method.
+//!
+//! | macro | row |
+//! |---|---|
+//! | `permissions!` | `"/tresor.v1.Admin/GetJob" ReadState;` |
+//! | `admin_calls!`, `admin_streams!` | `cancel_job(CancelJobRequest) -> Job, key [idempotency_key], only [id: u64], slow false;` |
+//!
+//! `key` is empty for a call that is safe to repeat. `only` is the request's single other field, if it is a name or number.
+//!
 //! # Example
 #![doc = "```"]
 #![doc = include_str!("example.rs")]
@@ -22,6 +31,8 @@ mod refused;
 pub mod tls;
 pub mod token;
 pub mod trace;
+
+include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
 /// A text of a message; none where it is empty.
 pub fn some(text: String) -> Option<String> {

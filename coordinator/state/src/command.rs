@@ -34,7 +34,10 @@ pub use super::sweeps::{
 pub use super::work::{JobSpec, MachineTarget, Made, Reach, RestoreTarget, Urgency, Work};
 
 /// A request to change the state.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+///
+/// A variant's position is its number in the log, and [`CommandKind`] has the same numbers.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, strum::EnumDiscriminants)]
+#[strum_discriminants(name(CommandKind), derive(PartialOrd))]
 pub enum Command {
     /// The first: makes the cluster.
     Found(Founding),
@@ -540,39 +543,40 @@ impl Command {
 
     /// The number of its kind: the variant's place, with which its encoding begins.
     pub fn kind(&self) -> u8 {
-        // Nothing that follows it fits into so few bytes.
-        let mut kind = [0];
-        let _ = postcard::to_slice(self, &mut kind);
-        kind[0]
+        CommandKind::from(self) as u8
     }
 
     /// The form of entries that knows this command: a member whose program knows only forms before it would stop at it. What a form has never changes; the
     /// first change after a version that people run begins the next one.
     pub fn form(&self) -> u16 {
-        match (self, self.kind()) {
-            (Self::Complete(completion), _) => completion.outcome.form(),
-            (Self::Enqueue(job), _) => job.work.profile().log_version,
-            (Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. }, _) if joins_days(&spec.schedule) => 4,
-            (Self::AddChannel(spec), _) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,
-            (Self::Tell(telling), _) if telling.is_of_outages() => CONDITIONS_FORM,
-            (
-                Self::SetStore {
-                    change: StoreChange::Kept | StoreChange::ReadAloneEvery(_),
-                    ..
-                },
-                _,
-            ) => CONDITIONS_FORM,
-            (_, 0..=38) => 1,
-            (_, 39..=43) => 2,
-            (_, 44) => 3,
-            (_, 45..=49) => 4,
-            (_, 50..=55) => 5,
-            (_, 56..=62) => 6,
-            (_, 63..=70) => 7,
-            (_, 71..=72) => VISITS_FORM,
-            (_, 73) => HOSTS_FORM,
-            (_, 74) => LEFT_OUT_FORM,
-            _ => CONDITIONS_FORM,
+        // The first command of each log version.
+        const FIRSTS: [(CommandKind, u16); 10] = [
+            (CommandKind::AddChannel, 2),
+            (CommandKind::NoteTested, 3),
+            (CommandKind::NoteCertificates, 4),
+            (CommandKind::ProtectMachine, 5),
+            (CommandKind::BeginSweep, 6),
+            (CommandKind::AddStore, 7),
+            (CommandKind::StartVisit, VISITS_FORM),
+            (CommandKind::NoteHosts, HOSTS_FORM),
+            (CommandKind::LeaveOut, LEFT_OUT_FORM),
+            (CommandKind::NoteStore, CONDITIONS_FORM),
+        ];
+        match self {
+            Self::Complete(completion) => completion.outcome.form(),
+            Self::Enqueue(job) => job.work.profile().log_version,
+            Self::CreatePolicy { spec, .. } | Self::UpdatePolicy { spec, .. } if joins_days(&spec.schedule) => 4,
+            Self::AddChannel(spec) if spec.digest.iter().any(|digest| joins_days(&digest.schedule)) => 4,
+            Self::Tell(telling) if telling.is_of_outages() => CONDITIONS_FORM,
+            Self::SetStore {
+                change: StoreChange::Kept | StoreChange::ReadAloneEvery(_),
+                ..
+            } => CONDITIONS_FORM,
+            _ => {
+                let kind = CommandKind::from(self);
+                let reached = FIRSTS.iter().rev().find(|(first, _)| kind >= *first);
+                reached.map_or(1, |(_, version)| *version)
+            }
         }
     }
 }

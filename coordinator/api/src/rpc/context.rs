@@ -8,7 +8,6 @@ use tresor_vocabulary::ids::VaultId;
 
 use super::caller::Caller;
 use super::host_probe::Looks;
-use super::kinds::Kind;
 use super::lent::LentKeys;
 use super::refused::{Answer, Refused};
 use super::traces::Traces;
@@ -18,6 +17,7 @@ use crate::lead::presence::Presence;
 use crate::node::Handle;
 use crate::security::{ClusterKey, Purpose};
 use crate::state::command::Command;
+use crate::state::command::CommandKind as Kind;
 use crate::state::entry::{IdempotencyKey, Time};
 use crate::state::{State, Subject};
 use crate::view::fields;

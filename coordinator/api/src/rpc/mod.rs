@@ -27,7 +27,6 @@ mod gate;
 mod host_probe;
 pub mod http;
 mod join;
-mod kinds;
 mod lent;
 mod login_throttle;
 pub mod metrics;

@@ -1,5 +1,4 @@
-//! Who may call what: one table of all methods. What does not stand in it is refused, and a test compares it with the services' descriptions, so that
-//! a new method without a row cannot be released.
+//! Who may call what. The `.proto` files name the permission of each method, and any other path is refused.
 
 use tresor_proto::tls::Role as NodeRole;
 use tresor_proto::v1;
@@ -57,121 +56,31 @@ impl Access {
 }
 
 use Access::{Anyone, With};
-use Permission as P;
 
-/// Every method that is served, and what its caller must be.
-pub(crate) const PERMISSIONS: &[(&str, Access)] = &[
-    ("/tresor.v1.Admin/WhoAmI", With(P::ReadState)),
-    // The browser has the rights of whoever signs in.
-    ("/tresor.v1.Admin/StartSession", With(P::ReadState)),
-    ("/tresor.v1.Admin/EndSession", With(P::ReadState)),
-    ("/tresor.v1.Admin/GetStatus", With(P::ReadState)),
-    ("/tresor.v1.Admin/Explain", With(P::ReadState)),
-    ("/tresor.v1.Admin/CreateVault", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/GetVault", With(P::ReadState)),
-    ("/tresor.v1.Admin/ListVaults", With(P::ReadState)),
-    ("/tresor.v1.Admin/RemoveVault", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/DeleteVault", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/LendKey", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/ChangeKeys", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/PutCatalogue", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/SweepVault", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/AddStore", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/SetStore", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/RemoveStore", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/FailOver", With(P::ManageVaults)),
-    ("/tresor.v1.Admin/CreatePolicy", With(P::ManagePolicies)),
-    ("/tresor.v1.Admin/GetPolicy", With(P::ReadState)),
-    ("/tresor.v1.Admin/ListPolicies", With(P::ReadState)),
-    ("/tresor.v1.Admin/UpdatePolicy", With(P::ManagePolicies)),
-    ("/tresor.v1.Admin/RemovePolicy", With(P::ManagePolicies)),
-    ("/tresor.v1.Admin/PreviewPolicy", With(P::ReadState)),
-    ("/tresor.v1.Admin/ProtectItem", With(P::ManageItems)),
-    ("/tresor.v1.Admin/GetItem", With(P::ReadState)),
-    ("/tresor.v1.Admin/ListItems", With(P::ReadState)),
-    ("/tresor.v1.Admin/UpdateItem", With(P::ManageItems)),
-    ("/tresor.v1.Admin/UnprotectItem", With(P::ManageItems)),
-    ("/tresor.v1.Admin/ListMachines", With(P::ReadState)),
-    ("/tresor.v1.Admin/AddRule", With(P::ManageItems)),
-    ("/tresor.v1.Admin/ListRules", With(P::ReadState)),
-    ("/tresor.v1.Admin/RemoveRule", With(P::ManageItems)),
-    ("/tresor.v1.Admin/GetPoint", With(P::ReadState)),
-    ("/tresor.v1.Admin/ListPoints", With(P::ReadState)),
-    ("/tresor.v1.Admin/HoldPoint", With(P::ManageHolds)),
-    ("/tresor.v1.Admin/ReleasePoint", With(P::ManageHolds)),
-    ("/tresor.v1.Admin/RemovePoint", With(P::RemovePoints)),
-    ("/tresor.v1.Admin/UndeletePoint", With(P::ManageHolds)),
-    ("/tresor.v1.Admin/StartBackup", With(P::RunBackup)),
-    ("/tresor.v1.Admin/StartRestore", With(P::RunRestore)),
-    ("/tresor.v1.Admin/PlanRestore", With(P::RunRestore)),
-    ("/tresor.v1.Admin/NoteRestore", With(P::RunRestore)),
-    ("/tresor.v1.Admin/StartServe", With(P::RunRestore)),
-    ("/tresor.v1.Admin/OpenFiles", With(P::RunRestore)),
-    ("/tresor.v1.Admin/StartVerify", With(P::RunVerify)),
-    ("/tresor.v1.Admin/VerifyStore", With(P::RunVerify)),
-    ("/tresor.v1.Admin/GetJob", With(P::ReadState)),
-    ("/tresor.v1.Admin/GetJobLog", With(P::ReadState)),
-    ("/tresor.v1.Admin/ListJobs", With(P::ReadState)),
-    ("/tresor.v1.Admin/WatchJob", With(P::ReadState)),
-    // Who may start nothing but restores cancels those that they began; the service looks at whose it is.
-    ("/tresor.v1.Admin/CancelJob", With(P::RunRestore)),
-    ("/tresor.v1.Admin/RetryJob", With(P::ManageJobs)),
-    ("/tresor.v1.Admin/ListWorkers", With(P::ReadState)),
-    ("/tresor.v1.Admin/GetWorker", With(P::ReadState)),
-    ("/tresor.v1.Admin/DrainWorker", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/RemoveWorker", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/ListCoordinators", With(P::ReadState)),
-    ("/tresor.v1.Admin/RemoveCoordinator", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/TransferLeader", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/ConfirmClock", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/ConfirmKeyCopy", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/SetLimit", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/RemoveLimit", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/ListLimits", With(P::ReadState)),
-    ("/tresor.v1.Admin/AddChannel", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/RemoveChannel", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/ListChannels", With(P::ReadState)),
-    // It sends something outside.
-    ("/tresor.v1.Admin/TestChannel", With(P::ManageCluster)),
-    ("/tresor.v1.Admin/CreateJoinToken", With(P::ManageTokens)),
-    ("/tresor.v1.Admin/CreateApiToken", With(P::ManageTokens)),
-    ("/tresor.v1.Admin/ListTokens", With(P::ManageTokens)),
-    ("/tresor.v1.Admin/RevokeToken", With(P::ManageTokens)),
-    ("/tresor.v1.Admin/ListAudit", With(P::ReadAudit)),
-    ("/tresor.v1.Admin/VerifyAudit", With(P::ReadAudit)),
-    ("/tresor.v1.Admin/BackupCluster", With(P::ManageCluster)),
-    ("/tresor.v1.Agent/Register", With(P::Agent)),
-    ("/tresor.v1.Agent/NextLease", With(P::Agent)),
-    ("/tresor.v1.Agent/Beat", With(P::Agent)),
-    ("/tresor.v1.Agent/Complete", With(P::Agent)),
-    ("/tresor.v1.Agent/Fail", With(P::Agent)),
-    ("/tresor.v1.Agent/ReportLog", With(P::Agent)),
-    ("/tresor.v1.Agent/Catalogue", With(P::Agent)),
-    ("/tresor.v1.Agent/Points", With(P::Agent)),
-    ("/tresor.v1.Agent/AdoptPoints", With(P::Agent)),
-    ("/tresor.v1.Agent/Watch", With(P::Agent)),
-    ("/tresor.v1.Agent/IndexVaults", With(P::Agent)),
-    ("/tresor.v1.Agent/RenewSlots", With(P::Agent)),
-    ("/tresor.v1.Agent/ReportLook", With(P::Agent)),
-    ("/tresor.v1.Agent/LeaseOf", With(P::Agent)),
-    ("/tresor.v1.Agent/ReportMachines", With(P::Agent)),
-    ("/tresor.v1.Agent/Gather", With(P::Agent)),
-    ("/tresor.v1.Agent/NoteFiles", With(P::Agent)),
-    ("/tresor.v1.Agent/Owed", With(P::Agent)),
-    ("/tresor.v1.Agent/ReportCopied", With(P::Agent)),
-    ("/tresor.v1.Agent/DoubtStore", With(P::Agent)),
-    ("/tresor.v1.Agent/ReportStore", With(P::Agent)),
-    // The join token is in the request; the service looks at it.
-    ("/tresor.v1.Join/Join", Anyone),
-    ("/tresor.v1.Join/Renew", With(P::Renew)),
-    ("/tresor.v1.Peer/Messages", With(P::Peer)),
-    ("/tresor.v1.Peer/Snapshot", With(P::Peer)),
-    // Whether this process serves, and what can be called: both stand in the source.
-    ("/grpc.health.v1.Health/Check", Anyone),
-    ("/grpc.health.v1.Health/Watch", Anyone),
-    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Anyone),
-    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Anyone),
-];
+macro_rules! access {
+    (Anyone) => {
+        Anyone
+    };
+    ($permission:ident) => {
+        With(Permission::$permission)
+    };
+}
+
+macro_rules! table {
+    ($($path:literal $permission:ident;)*) => {
+        &[
+            $(($path, access!($permission)),)*
+            // Health and reflection reveal nothing that is not in the source.
+            ("/grpc.health.v1.Health/Check", Anyone),
+            ("/grpc.health.v1.Health/Watch", Anyone),
+            ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Anyone),
+            ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Anyone),
+        ]
+    };
+}
+
+/// Every method that is served, and what its caller needs.
+pub(crate) const PERMISSIONS: &[(&str, Access)] = tresor_proto::permissions!(table);
 
 /// The row of a method, with the path as it stands in the table.
 pub(crate) fn row(path: &str) -> Option<(&'static str, Access)> {
@@ -305,16 +214,16 @@ mod tests {
 
     #[test]
     fn who_has_a_permission_is_said_in_words() {
-        assert_eq!(With(P::ReadAudit).holders(), "admin or auditor");
-        assert_eq!(With(P::Agent).holders(), "worker");
-        assert!(With(P::RunRestore).is_for_people() && !With(P::Peer).is_for_people());
+        assert_eq!(With(Permission::ReadAudit).holders(), "admin or auditor");
+        assert_eq!(With(Permission::Agent).holders(), "worker");
+        assert!(With(Permission::RunRestore).is_for_people() && !With(Permission::Peer).is_for_people());
     }
 
     #[test]
     fn whoever_looks_hears_what_they_may_not_call() {
         let denied = denied("read-only");
         let restore = denied.iter().find(|denied| denied.method == "StartRestore").unwrap();
-        assert_eq!(restore.holders, With(P::RunRestore).holders());
+        assert_eq!(restore.holders, With(Permission::RunRestore).holders());
         assert!(!denied.iter().any(|denied| denied.method == "ListItems"));
         assert!(super::denied("admin").is_empty() && super::denied(LOCAL).is_empty());
     }

@@ -51,7 +51,7 @@ impl Services {
     }
 
     /// Checks the chain of the audit trail as far as it is kept.
-    pub(crate) async fn verify_audit(&self, _: v1::VerifyAuditRequest) -> Answer<v1::VerifyAuditResponse> {
+    pub(crate) async fn verify_audit(&self, _: &Caller, _: v1::VerifyAuditRequest) -> Answer<v1::VerifyAuditResponse> {
         self.look_long(|_, state| {
             let broken = state.verify_audit().err();
             v1::VerifyAuditResponse {

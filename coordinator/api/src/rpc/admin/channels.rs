@@ -12,12 +12,12 @@ use crate::notify::send::{Letter, send};
 use crate::notify::task::letterhead;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
-use crate::rpc::kinds::Kind;
 use crate::rpc::refused::{Answer, Refused};
 use crate::schedule::Schedule;
 use crate::state::State;
 use crate::state::channels::{Cause, Channel, ChannelSpec, DigestSpec, Message, Target};
 use crate::state::command::Command;
+use crate::state::command::CommandKind as Kind;
 use crate::state::entry::Actor;
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
@@ -73,7 +73,11 @@ impl Services {
     }
 
     /// All channels: there are fifty at most.
-    pub(crate) async fn list_channels(&self, _: v1::ListChannelsRequest) -> Answer<v1::ListChannelsResponse> {
+    pub(crate) async fn list_channels(
+        &self,
+        _: &Caller,
+        _: v1::ListChannelsRequest,
+    ) -> Answer<v1::ListChannelsResponse> {
         self.look(|state| {
             let rows = state
                 .channels()
@@ -87,7 +91,11 @@ impl Services {
     }
 
     /// Sends a message now, and returns the receiver's answer. If the receiver accepts it, the channel's problem is over.
-    pub(crate) async fn test_channel(&self, message: v1::TestChannelRequest) -> Answer<v1::TestChannelResponse> {
+    pub(crate) async fn test_channel(
+        &self,
+        _: &Caller,
+        message: v1::TestChannelRequest,
+    ) -> Answer<v1::TestChannelResponse> {
         let (spec, head, now) = self
             .look(|state| {
                 let channel = found(state.channels().get(&message.name), "channel", &message.name)?;

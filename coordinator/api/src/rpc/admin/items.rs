@@ -14,10 +14,10 @@ use crate::lead::rules::machines_of_files;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, kind_before};
 use crate::rpc::host_probe::DISKS_PATIENCE;
-use crate::rpc::kinds::Kind;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::command::Command;
+use crate::state::command::CommandKind as Kind;
 use crate::state::rows::Worker;
 use crate::state::{State, Subject};
 use crate::view::compliance::{Board, ItemState};
@@ -122,7 +122,7 @@ impl Services {
         })
     }
 
-    pub(crate) async fn get_item(&self, message: v1::GetItemRequest) -> Answer<v1::Item> {
+    pub(crate) async fn get_item(&self, _: &Caller, message: v1::GetItemRequest) -> Answer<v1::Item> {
         let id = self
             .look(|state| Ok(resolve::item(state, &message.name, &message.vault)?))
             .await?;
@@ -130,7 +130,7 @@ impl Services {
     }
 
     /// Items by name; with a state, all of which it is true.
-    pub(crate) async fn list_items(&self, message: v1::ListItemsRequest) -> Answer<v1::ListItemsResponse> {
+    pub(crate) async fn list_items(&self, _: &Caller, message: v1::ListItemsRequest) -> Answer<v1::ListItemsResponse> {
         if is_search(&message) {
             return self.search_items(message).await;
         }

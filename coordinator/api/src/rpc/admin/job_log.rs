@@ -4,6 +4,7 @@ use tresor_proto::{attempt_log, v1};
 use tresor_vocabulary::ids::{Epoch, JobId};
 
 use crate::lead::presence::LastHeard;
+use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::logs;
@@ -21,7 +22,7 @@ struct Found {
 
 impl Services {
     /// Logs of all attempts of a job that are remembered.
-    pub(crate) async fn get_job_log(&self, message: v1::GetJobLogRequest) -> Answer<v1::JobLog> {
+    pub(crate) async fn get_job_log(&self, _: &Caller, message: v1::GetJobLogRequest) -> Answer<v1::JobLog> {
         let id = JobId(message.id);
         self.handle.barrier().await?;
         let presence = self.presence();

@@ -12,11 +12,11 @@ use crate::lead::detached::who_ends;
 use crate::lead::presence::Presence;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
-use crate::rpc::kinds::Kind;
 use crate::rpc::page::Page;
 use crate::rpc::permissions::Access;
 use crate::rpc::refused::{Answer, Refused};
 use crate::security::Permission;
+use crate::state::command::CommandKind as Kind;
 use crate::state::command::{Command, ItemSpec, RestoreTarget, Work};
 use crate::state::entry::{IdempotencyKey, Time};
 use crate::state::rows::{Attempt, Job, JobState};
@@ -280,7 +280,7 @@ impl Services {
         self.job_of(made, "verify")
     }
 
-    pub(crate) async fn get_job(&self, message: v1::GetJobRequest) -> Answer<v1::Job> {
+    pub(crate) async fn get_job(&self, _: &Caller, message: v1::GetJobRequest) -> Answer<v1::Job> {
         self.handle.barrier().await?;
         self.job_now(JobId(message.id))
     }
@@ -309,7 +309,7 @@ impl Services {
     }
 
     /// Jobs, the newest first.
-    pub(crate) async fn list_jobs(&self, message: v1::ListJobsRequest) -> Answer<v1::ListJobsResponse> {
+    pub(crate) async fn list_jobs(&self, _: &Caller, message: v1::ListJobsRequest) -> Answer<v1::ListJobsResponse> {
         let filters = [
             &message.item,
             &message.vault,

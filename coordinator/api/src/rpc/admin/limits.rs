@@ -7,8 +7,8 @@ use tresor_vocabulary::ids::VaultId;
 use crate::lead::limits::LimitPlans;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
-use crate::rpc::kinds::Kind;
 use crate::rpc::refused::{Answer, Refused};
+use crate::state::command::CommandKind as Kind;
 use crate::state::command::{Command, JobSpec, Work};
 use crate::state::entry::IdempotencyKey;
 use crate::state::limits::{LimitRule, LimitSubject, check_rule};
@@ -106,7 +106,7 @@ impl Services {
     }
 
     /// All limits: there are a thousand at most.
-    pub(crate) async fn list_limits(&self, _: v1::ListLimitsRequest) -> Answer<v1::ListLimitsResponse> {
+    pub(crate) async fn list_limits(&self, _: &Caller, _: v1::ListLimitsRequest) -> Answer<v1::ListLimitsResponse> {
         self.look(|state| {
             let mut plans = LimitPlans::default();
             plans.refresh(state);

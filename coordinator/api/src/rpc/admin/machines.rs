@@ -8,9 +8,9 @@ use super::items::{give_policy, vault_for};
 use crate::lead::presence::Presence;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, made_before};
-use crate::rpc::kinds::Kind;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
+use crate::state::command::CommandKind as Kind;
 use crate::state::command::{Command, ItemSpec, MachineAt, MachineSpec};
 use crate::state::entry::IdempotencyKey;
 use crate::state::{State, Subject};
@@ -94,7 +94,11 @@ impl Services {
     }
 
     /// Machines by name.
-    pub(crate) async fn list_machines(&self, message: v1::ListMachinesRequest) -> Answer<v1::ListMachinesResponse> {
+    pub(crate) async fn list_machines(
+        &self,
+        _: &Caller,
+        message: v1::ListMachinesRequest,
+    ) -> Answer<v1::ListMachinesResponse> {
         let page = Page::<ByName>::read("machines", &message.standing, message.page_size, &message.page_token)?;
         if !message.standing.is_empty() {
             fields::one_of("standing", &message.standing, &STANDINGS)?;
@@ -141,7 +145,7 @@ impl Services {
     }
 
     /// Rules in the order in which they count: there are a thousand at most.
-    pub(crate) async fn list_rules(&self, _: v1::ListRulesRequest) -> Answer<v1::ListRulesResponse> {
+    pub(crate) async fn list_rules(&self, _: &Caller, _: v1::ListRulesRequest) -> Answer<v1::ListRulesResponse> {
         self.look(|state| {
             let rules = state.rules_in_order().into_iter();
             let rules = rules.map(|(name, rule)| machine::rule_message(state, name, rule));

@@ -75,19 +75,14 @@ impl AdminService {
     }
 }
 
-/// Calls that are answered with one message. It matters to some who makes them.
+/// Hands each call to the method of `Services` with its name. Streams need more than that, and are written out.
 macro_rules! calls {
-    (anybody { $($free:ident($asked:ident) -> $seen:ident;)* } caller { $($own:ident($wanted:ident) -> $done:ident;)* }) => {
+    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
         #[tonic::async_trait]
         impl Admin for AdminService {
-            $(async fn $free(&self, request: Request<v1::$asked>) -> Result<Response<v1::$seen>, Status> {
-                let (_, message) = opened(request)?;
-                self.services.answer(self.services.$free(message).await)
-            })*
-
-            $(async fn $own(&self, request: Request<v1::$wanted>) -> Result<Response<v1::$done>, Status> {
+            $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<v1::$answer>, Status> {
                 let (caller, message) = opened(request)?;
-                self.services.answer(self.services.$own(&caller, message).await)
+                self.services.answer(self.services.$name(&caller, message).await)
             })*
 
             type WatchJobStream = Pieces<v1::Job>;
@@ -114,85 +109,7 @@ macro_rules! calls {
     };
 }
 
-calls! {
-    anybody {
-        get_status(GetStatusRequest) -> StatusReport;
-        explain(ExplainRequest) -> ExplainResponse;
-        get_vault(GetVaultRequest) -> Vault;
-        list_vaults(ListVaultsRequest) -> ListVaultsResponse;
-        put_catalogue(PutCatalogueRequest) -> PutCatalogueResponse;
-        get_policy(GetPolicyRequest) -> Policy;
-        list_policies(ListPoliciesRequest) -> ListPoliciesResponse;
-        list_limits(ListLimitsRequest) -> ListLimitsResponse;
-        list_channels(ListChannelsRequest) -> ListChannelsResponse;
-        test_channel(TestChannelRequest) -> TestChannelResponse;
-        preview_policy(PreviewPolicyRequest) -> PreviewPolicyResponse;
-        get_item(GetItemRequest) -> Item;
-        list_items(ListItemsRequest) -> ListItemsResponse;
-        list_machines(ListMachinesRequest) -> ListMachinesResponse;
-        list_rules(ListRulesRequest) -> ListRulesResponse;
-        get_point(GetPointRequest) -> Point;
-        list_points(ListPointsRequest) -> ListPointsResponse;
-        plan_restore(StartRestoreRequest) -> RestorePlan;
-        get_job(GetJobRequest) -> Job;
-        get_job_log(GetJobLogRequest) -> JobLog;
-        list_jobs(ListJobsRequest) -> ListJobsResponse;
-        list_workers(ListWorkersRequest) -> ListWorkersResponse;
-        get_worker(GetWorkerRequest) -> Worker;
-        list_coordinators(ListCoordinatorsRequest) -> ListCoordinatorsResponse;
-        list_tokens(ListTokensRequest) -> ListTokensResponse;
-        verify_audit(VerifyAuditRequest) -> VerifyAuditResponse;
-    }
-    caller {
-        who_am_i(WhoAmIRequest) -> WhoAmIResponse;
-        create_vault(CreateVaultRequest) -> Job;
-        change_keys(ChangeKeysRequest) -> Job;
-        remove_vault(RemoveVaultRequest) -> Empty;
-        delete_vault(DeleteVaultRequest) -> Job;
-        sweep_vault(SweepVaultRequest) -> Sweep;
-        add_store(AddStoreRequest) -> Store;
-        set_store(SetStoreRequest) -> Store;
-        remove_store(RemoveStoreRequest) -> RemoveStoreResponse;
-        verify_store(VerifyStoreRequest) -> Job;
-        fail_over(FailOverRequest) -> FailOverResponse;
-        create_policy(CreatePolicyRequest) -> Policy;
-        update_policy(UpdatePolicyRequest) -> Policy;
-        remove_policy(RemovePolicyRequest) -> Empty;
-        set_limit(SetLimitRequest) -> LimitRow;
-        remove_limit(RemoveLimitRequest) -> Empty;
-        add_channel(AddChannelRequest) -> ChannelRow;
-        remove_channel(RemoveChannelRequest) -> Empty;
-        protect_item(ProtectItemRequest) -> Item;
-        update_item(UpdateItemRequest) -> Item;
-        unprotect_item(UnprotectItemRequest) -> Item;
-        add_rule(AddRuleRequest) -> Rule;
-        remove_rule(RemoveRuleRequest) -> Empty;
-        hold_point(HoldPointRequest) -> Point;
-        release_point(ReleasePointRequest) -> Point;
-        remove_point(RemovePointRequest) -> Point;
-        undelete_point(UndeletePointRequest) -> Point;
-        start_backup(StartBackupRequest) -> Job;
-        start_restore(StartRestoreRequest) -> Job;
-        note_restore(NoteRestoreRequest) -> Empty;
-        start_verify(StartVerifyRequest) -> Job;
-        start_serve(StartServeRequest) -> Job;
-        open_files(OpenFilesRequest) -> FilesOpened;
-        cancel_job(CancelJobRequest) -> Job;
-        retry_job(RetryJobRequest) -> Job;
-        drain_worker(DrainWorkerRequest) -> Worker;
-        remove_worker(RemoveWorkerRequest) -> Empty;
-        remove_coordinator(RemoveCoordinatorRequest) -> Empty;
-        transfer_leader(TransferLeaderRequest) -> Empty;
-        confirm_clock(ConfirmClockRequest) -> Empty;
-        confirm_key_copy(ConfirmKeyCopyRequest) -> Empty;
-        create_join_token(CreateJoinTokenRequest) -> NewToken;
-        create_api_token(CreateApiTokenRequest) -> NewToken;
-        start_session(StartSessionRequest) -> NewToken;
-        end_session(EndSessionRequest) -> Empty;
-        revoke_token(RevokeTokenRequest) -> Empty;
-        list_audit(ListAuditRequest) -> ListAuditResponse;
-    }
-}
+tresor_proto::admin_calls!(calls);
 
 impl Services {
     pub(crate) async fn who_am_i(&self, caller: &Caller, _: v1::WhoAmIRequest) -> Answer<v1::WhoAmIResponse> {

@@ -10,11 +10,11 @@ use crate::lead::presence::Presence;
 use crate::node::handle::{Leadership, Membership, Standing};
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, made_before};
-use crate::rpc::kinds::Kind;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
 use crate::state::State;
 use crate::state::command::Command;
+use crate::state::command::CommandKind as Kind;
 use crate::view::convert::{Reach, SlotCounts};
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
@@ -25,7 +25,11 @@ const HAND_OVER: Duration = Duration::from_secs(2);
 
 impl Services {
     /// Workers by name, but those that were removed; each with how many items it can back up.
-    pub(crate) async fn list_workers(&self, message: v1::ListWorkersRequest) -> Answer<v1::ListWorkersResponse> {
+    pub(crate) async fn list_workers(
+        &self,
+        _: &Caller,
+        message: v1::ListWorkersRequest,
+    ) -> Answer<v1::ListWorkersResponse> {
         let page = Page::<String>::read("workers", &(), message.page_size, &message.page_token)?;
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         self.look_long(move |_, state| {
@@ -61,7 +65,7 @@ impl Services {
     }
 
     /// A worker, and what takes a look at all items and workers: how many items it can back up, and who could take its slots.
-    pub(crate) async fn get_worker(&self, message: v1::GetWorkerRequest) -> Answer<v1::Worker> {
+    pub(crate) async fn get_worker(&self, _: &Caller, message: v1::GetWorkerRequest) -> Answer<v1::Worker> {
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         self.look_long(move |_, state| {
             let id = resolve::worker(state, &message.name)?;
@@ -96,6 +100,7 @@ impl Services {
     /// Coordinators, and how each stands as this one knows it.
     pub(crate) async fn list_coordinators(
         &self,
+        _: &Caller,
         _: v1::ListCoordinatorsRequest,
     ) -> Answer<v1::ListCoordinatorsResponse> {
         self.handle.barrier().await?;

@@ -7,6 +7,7 @@ use tresor_vocabulary::zone;
 
 use super::detached;
 use crate::node::clock::DIFFERENCE_MS;
+use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::refused::Answer;
 use crate::view::explain::explain;
@@ -20,7 +21,7 @@ pub(super) const RECENT_MS: u64 = 2000;
 
 impl Services {
     /// A brief answer may be two seconds old.
-    pub(crate) async fn get_status(&self, message: v1::GetStatusRequest) -> Answer<v1::StatusReport> {
+    pub(crate) async fn get_status(&self, _: &Caller, message: v1::GetStatusRequest) -> Answer<v1::StatusReport> {
         let census = self.census(if message.brief { RECENT_MS } else { 0 }).await?;
         let standing = self.handle.standing().await?;
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
@@ -76,7 +77,7 @@ impl Services {
         Ok(made)
     }
 
-    pub(crate) async fn explain(&self, message: v1::ExplainRequest) -> Answer<v1::ExplainResponse> {
+    pub(crate) async fn explain(&self, _: &Caller, message: v1::ExplainRequest) -> Answer<v1::ExplainResponse> {
         self.handle.barrier().await?;
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         let plans = self.plans();

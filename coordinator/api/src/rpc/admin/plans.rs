@@ -8,6 +8,7 @@ use tresor_proto::v1;
 use super::jobs::{restore_target, vault_of_point};
 use super::points::point_named;
 use crate::rpc::agent::lease;
+use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
 use crate::rpc::host_probe::PLAN_PATIENCE;
 use crate::rpc::refused::{Answer, Refused};
@@ -20,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 impl Services {
     /// Lets the worker that would restore say what it would do.
-    pub(crate) async fn plan_restore(&self, message: v1::StartRestoreRequest) -> Answer<v1::RestorePlan> {
+    pub(crate) async fn plan_restore(&self, _: &Caller, message: v1::StartRestoreRequest) -> Answer<v1::RestorePlan> {
         let target = restore_target(&message)?;
         let machine = message.machine;
         let (worker, host, mut look, wrapped, vault) = self

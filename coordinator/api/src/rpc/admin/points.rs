@@ -7,11 +7,11 @@ use tresor_vocabulary::ids::{ItemId, PointId};
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
-use crate::rpc::kinds::Kind;
 use crate::rpc::page::Page;
 use crate::rpc::refused::Answer;
 use crate::state::State;
 use crate::state::command::Command;
+use crate::state::command::CommandKind as Kind;
 use crate::state::entry::Time;
 use crate::view::error::found;
 use crate::view::{RequestError, convert, resolve};
@@ -31,13 +31,17 @@ pub(super) fn point_named(state: &State, name: &str) -> Result<PointId, RequestE
 }
 
 impl Services {
-    pub(crate) async fn get_point(&self, message: v1::GetPointRequest) -> Answer<v1::Point> {
+    pub(crate) async fn get_point(&self, _: &Caller, message: v1::GetPointRequest) -> Answer<v1::Point> {
         self.look(|state| point_message(state, point_named(state, &message.name)?))
             .await
     }
 
     /// Points of one item, the newest first; or of all items by name.
-    pub(crate) async fn list_points(&self, message: v1::ListPointsRequest) -> Answer<v1::ListPointsResponse> {
+    pub(crate) async fn list_points(
+        &self,
+        _: &Caller,
+        message: v1::ListPointsRequest,
+    ) -> Answer<v1::ListPointsResponse> {
         let filters = (&message.item, &message.vault, message.hidden);
         let page = Page::<ByItem>::read("points", &filters, message.page_size, &message.page_token)?;
         self.look(|state| {

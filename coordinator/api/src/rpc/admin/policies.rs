@@ -5,9 +5,9 @@ use tresor_vocabulary::ids::PolicyId;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed, kind_before};
-use crate::rpc::kinds::Kind;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
+use crate::state::command::CommandKind as Kind;
 use crate::state::command::{Command, PolicySpec};
 use crate::state::entry::Time;
 use crate::state::{State, Subject};
@@ -46,12 +46,16 @@ impl Services {
         self.handle.read(|state| policy_message(state, id))
     }
 
-    pub(crate) async fn get_policy(&self, message: v1::GetPolicyRequest) -> Answer<v1::Policy> {
+    pub(crate) async fn get_policy(&self, _: &Caller, message: v1::GetPolicyRequest) -> Answer<v1::Policy> {
         self.look(|state| policy_message(state, resolve::policy(state, &message.name)?))
             .await
     }
 
-    pub(crate) async fn list_policies(&self, message: v1::ListPoliciesRequest) -> Answer<v1::ListPoliciesResponse> {
+    pub(crate) async fn list_policies(
+        &self,
+        _: &Caller,
+        message: v1::ListPoliciesRequest,
+    ) -> Answer<v1::ListPoliciesResponse> {
         let page = Page::<String>::read("policies", &(), message.page_size, &message.page_token)?;
         self.look(|state| {
             let show = |id| policy_message(state, id).ok();
@@ -115,7 +119,11 @@ impl Services {
     }
 
     /// What a policy would do: one that is there, or one that is not made yet.
-    pub(crate) async fn preview_policy(&self, message: v1::PreviewPolicyRequest) -> Answer<v1::PreviewPolicyResponse> {
+    pub(crate) async fn preview_policy(
+        &self,
+        _: &Caller,
+        message: v1::PreviewPolicyRequest,
+    ) -> Answer<v1::PreviewPolicyResponse> {
         let asked = message
             .spec
             .as_ref()

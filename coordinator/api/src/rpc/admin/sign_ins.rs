@@ -5,10 +5,10 @@ use tresor_proto::v1;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
-use crate::rpc::kinds::Kind;
 use crate::rpc::refused::{Answer, Refused};
 use crate::security::TokenHash;
 use crate::state::Subject;
+use crate::state::command::CommandKind as Kind;
 use crate::state::command::{Command, VisitSpec};
 use crate::state::entry::Actor;
 use crate::view::fields;

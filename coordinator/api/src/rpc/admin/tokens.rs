@@ -12,10 +12,10 @@ use tresor_vocabulary::ids::TokenId;
 
 use crate::rpc::caller::Caller;
 use crate::rpc::context::Services;
-use crate::rpc::kinds::Kind;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
 use crate::security::{Role, TokenHash};
+use crate::state::command::CommandKind as Kind;
 use crate::state::command::{ApiTokenSpec, Command, JoinTokenSpec};
 use crate::state::entry::{IdempotencyKey, Time};
 use crate::state::{State, Subject};
@@ -132,7 +132,11 @@ impl Services {
         })
     }
 
-    pub(crate) async fn list_tokens(&self, message: v1::ListTokensRequest) -> Answer<v1::ListTokensResponse> {
+    pub(crate) async fn list_tokens(
+        &self,
+        _: &Caller,
+        message: v1::ListTokensRequest,
+    ) -> Answer<v1::ListTokensResponse> {
         let page = Page::<Newest>::read("tokens", &(), message.page_size, &message.page_token)?;
         self.look(|state| {
             let rows = newest_first(state, page.after);

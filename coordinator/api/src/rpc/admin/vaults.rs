@@ -9,11 +9,11 @@ use super::lending;
 use crate::lead::pass;
 use crate::rpc::caller::Caller;
 use crate::rpc::context::{Services, changed};
-use crate::rpc::kinds::Kind;
 use crate::rpc::page::Page;
 use crate::rpc::refused::{Answer, Refused};
 use crate::security::Purpose;
 use crate::state::State;
+use crate::state::command::CommandKind as Kind;
 use crate::state::command::{Command, VaultOrigin, VaultSpec, Work};
 use crate::state::entry::Actor;
 use crate::state::rows::{Vault, VaultState};
@@ -98,7 +98,7 @@ impl Services {
         wrapped.map_err(Refused::secrets(format!("wrap the key of vault {vault}")))
     }
 
-    pub(crate) async fn get_vault(&self, message: v1::GetVaultRequest) -> Answer<v1::Vault> {
+    pub(crate) async fn get_vault(&self, _: &Caller, message: v1::GetVaultRequest) -> Answer<v1::Vault> {
         let presence = self.presence();
         self.look(|state| {
             let id = resolve::vault(state, &message.name)?;
@@ -108,7 +108,11 @@ impl Services {
         .await
     }
 
-    pub(crate) async fn list_vaults(&self, message: v1::ListVaultsRequest) -> Answer<v1::ListVaultsResponse> {
+    pub(crate) async fn list_vaults(
+        &self,
+        _: &Caller,
+        message: v1::ListVaultsRequest,
+    ) -> Answer<v1::ListVaultsResponse> {
         let page = Page::<String>::read("vaults", &(), message.page_size, &message.page_token)?;
         let presence = self.presence();
         self.look(|state| {
@@ -126,7 +130,11 @@ impl Services {
 
     /// Starts a job that writes a new catalogue, if a vault's newest one lacks something. The same job compares
     /// doubtful dates. Returns the job, or none if nothing is missing.
-    pub(crate) async fn put_catalogue(&self, message: v1::PutCatalogueRequest) -> Answer<v1::PutCatalogueResponse> {
+    pub(crate) async fn put_catalogue(
+        &self,
+        _: &Caller,
+        message: v1::PutCatalogueRequest,
+    ) -> Answer<v1::PutCatalogueResponse> {
         self.handle.barrier().await?;
         let (vault, command) = self.handle.read(|state| {
             let vault = resolve::vault(state, &message.vault)?;
