@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueHint};
 
 use super::common::word_of;
+use super::needs::Needs;
 
 /// What can be done with a cluster as a whole.
 #[derive(Debug, Subcommand)]
@@ -220,4 +221,13 @@ pub(crate) struct ClusterVaultKeyArgs {
     /// A copy of a coordinator's file cluster.key
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub(crate) cluster_key: PathBuf,
+}
+
+impl ClusterVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Init(_) => Needs::NOTHING,
+            _ => Needs::STATE,
+        }
+    }
 }

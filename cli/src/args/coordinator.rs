@@ -2,6 +2,8 @@
 
 use clap::{Args, Subcommand};
 
+use super::needs::Needs;
+
 /// What can be done with coordinators.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CoordinatorVerb {
@@ -27,4 +29,13 @@ pub(crate) struct CoordinatorNameArgs {
     /// Do not ask
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+impl CoordinatorVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Start(_) => Needs::NOTHING,
+            _ => Needs::STATE,
+        }
+    }
 }

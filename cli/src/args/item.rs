@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use super::common::{CountArgs, parse_label};
 use super::formats::FormatArgs;
 use super::machine::{ItemDiscoverArgs, MachineArgs, RuleVerb};
+use super::needs::{Founds, Needs, Vaults};
 
 /// What can be done with items.
 #[derive(Debug, Subcommand)]
@@ -114,4 +115,15 @@ pub(crate) struct ItemUnprotectArgs {
     /// Do not ask
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+impl ItemVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Protect(_) => Needs::STATE.founds(Founds::Needed).vaults(Vaults::Meant),
+            // The worker sees them.
+            Self::Discover(_) => Needs::WORKER,
+            _ => Needs::STATE,
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::CountArgs;
+use super::needs::Needs;
 
 /// What can be done with jobs.
 #[derive(Debug, Subcommand)]
@@ -46,4 +47,13 @@ pub(crate) struct JobListArgs {
 
     #[command(flatten)]
     pub(crate) limit: CountArgs,
+}
+
+impl JobVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Watch(_) | Self::Retry(_) => Needs::WORKER.named("job"),
+            _ => Needs::STATE.named("job"),
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::word_of;
+use super::needs::{Founds, Needs};
 
 /// What can be done with limits.
 #[derive(Debug, Subcommand)]
@@ -157,6 +158,15 @@ fn parse_requests(text: &str) -> Result<u32, String> {
             "{text:?} is not a number of requests a second; write for instance 100/s"
         )),
         Ok(requests) => Ok(requests),
+    }
+}
+
+impl LimitVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Set(_) => Needs::STATE.founds(Founds::ByTheWay),
+            _ => Needs::STATE,
+        }
     }
 }
 

@@ -19,6 +19,7 @@ mod machine;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod mentions;
+pub(crate) mod needs;
 mod notify;
 mod point;
 mod policy;
@@ -36,43 +37,31 @@ use std::path::PathBuf;
 use clap::builder::styling::{AnsiColor, Styles};
 use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
 
-pub(crate) use audit::{AuditListArgs, AuditVerb};
-pub(crate) use backup::BackupArgs;
-pub(crate) use cluster::{
-    ApiTokenCreateArgs, ApiTokenVerb, ClusterBackupArgs, ClusterRecoverArgs, ClusterRestoreArgs, ClusterVaultKeyArgs,
-    ClusterVerb, JoinTokenCreateArgs, JoinTokenVerb, RefoundArgs, YesArgs,
-};
-pub(crate) use console::ConsoleArgs;
-pub(crate) use coordinator::{CoordinatorNameArgs, CoordinatorVerb};
-pub(crate) use explain::ExplainArgs;
-pub(crate) use files::{FilesFindArgs, FilesGetArgs, FilesLsArgs, FilesTarArgs, FilesVerb, OpenFilesArgs};
-pub(crate) use formats::FormatArgs;
-pub(crate) use item::{ItemListArgs, ItemProtectArgs, ItemRenameArgs, ItemUnprotectArgs, ItemVerb};
-pub(crate) use job::{JobListArgs, JobVerb};
-pub(crate) use limit::{LimitRemoveArgs, LimitSetArgs, LimitVerb, OwnLimitArgs};
-pub(crate) use login::{LoginArgs, LogoutArgs};
-pub(crate) use machine::{ItemDiscoverArgs, MachineArgs, RuleAddArgs, RuleVerb};
-pub(crate) use notify::{NotifyAddArgs, NotifyVerb};
-pub(crate) use point::{PointDiffArgs, PointListArgs, PointRemoveArgs, PointVerb};
-pub(crate) use policy::{PolicyCreateArgs, PolicyEditArgs, PolicyOptions, PolicyPreviewArgs, PolicyVerb};
-pub(crate) use process::{
-    ClusterInitArgs, CoordinatorStartArgs, METRICS_PORT, NodeStartArgs, NodeVerb, WorkerStartArgs,
-};
-pub(crate) use report::{
-    AuditReportArgs, CapacityArgs, ProtectionArgs, ReportArgs, ReportFormat, ReportItemArgs, ReportVerb,
-};
-pub(crate) use restore::RestoreArgs;
-pub(crate) use serve::ServeArgs;
-pub(crate) use stores::{
-    FailOverArgs, StoreAddArgs, StoreOfArgs, StoreRemoveArgs, StoreReplaceArgs, StoreSetArgs, StoreVerb,
-    StoreVerifyArgs, VaultSeedArgs,
-};
-pub(crate) use support::SupportBundleArgs;
-pub(crate) use vault::{
-    KeyAddArgs, KeyRemoveArgs, KeyRotateArgs, KeyVerb, VaultCreateArgs, VaultKitArgs, VaultRemoveArgs, VaultSweepArgs,
-    VaultVerb, VaultVerifyArgs,
-};
-pub(crate) use worker::{WorkerCleanArgs, WorkerDrainArgs, WorkerRemoveArgs, WorkerVerb};
+pub(crate) use audit::*;
+pub(crate) use backup::*;
+pub(crate) use cluster::*;
+pub(crate) use console::*;
+pub(crate) use coordinator::*;
+pub(crate) use explain::*;
+pub(crate) use files::*;
+pub(crate) use formats::*;
+pub(crate) use item::*;
+pub(crate) use job::*;
+pub(crate) use limit::*;
+pub(crate) use login::*;
+pub(crate) use machine::*;
+use needs::{Founds, Needs, Vaults};
+pub(crate) use notify::*;
+pub(crate) use point::*;
+pub(crate) use policy::*;
+pub(crate) use process::*;
+pub(crate) use report::*;
+pub(crate) use restore::*;
+pub(crate) use serve::*;
+pub(crate) use stores::*;
+pub(crate) use support::*;
+pub(crate) use vault::*;
+pub(crate) use worker::*;
 
 const STYLES: Styles = Styles::styled()
     .header(AnsiColor::Green.on_default().bold())
@@ -293,6 +282,41 @@ pub(crate) enum ConfigVerb {
 
 #[cfg(test)]
 mod released;
+
+impl Verb {
+    pub(crate) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Backup(_) => Needs::WORKER
+                .named("backup")
+                .founds(Founds::ByTheWay)
+                .vaults(Vaults::Meant),
+            Self::Restore(_) => Needs::WORKER.named("restore").vaults(Vaults::There(None)).or_reads(),
+            // It lasts, and other commands need a worker meanwhile.
+            Self::Serve(_) => Needs::WORKER.named("serve").vaults(Vaults::There(None)).or_reads(),
+            // It serves all vaults of the home, and makes the first one itself.
+            Self::Console(_) => Needs::WORKER.named("console").founds(Founds::ByTheWay),
+            Self::Status { .. } => Needs::STATE.vaults(Vaults::All).or_reads(),
+            Self::Item(verb) => verb.needs(),
+            Self::Policy(verb) => verb.needs(),
+            Self::Vault(verb) => verb.needs(),
+            Self::Point(verb) => verb.needs(),
+            // They read many points, or much data. Without a worker, backups of that time would fail.
+            Self::Files(_) => Needs::WORKER.named("files").vaults(Vaults::There(None)).or_reads(),
+            Self::Job(verb) => verb.needs(),
+            Self::Explain(_) => Needs::STATE,
+            Self::Cluster(verb) => verb.needs(),
+            Self::Coordinator(verb) => verb.needs(),
+            Self::Worker(verb) => verb.needs(),
+            Self::Limit(verb) => verb.needs(),
+            Self::Notify(verb) => verb.needs(),
+            Self::Report(verb) => verb.needs(),
+            Self::SupportBundle(_) => Needs::STATE.vaults(Vaults::All).or_reads(),
+            Self::Audit(_) => Needs::STATE,
+            Self::Node(_) | Self::Login(_) | Self::Logout(_) | Self::Config(_) => Needs::NOTHING,
+            Self::Completion { .. } | Self::Man { .. } | Self::Reference => Needs::NOTHING,
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand, ValueHint};
 
+use super::needs::{Founds, Needs};
+
 /// What can be done with channels of notifications.
 #[derive(Debug, Subcommand)]
 pub(crate) enum NotifyVerb {
@@ -80,4 +82,13 @@ pub(crate) struct NotifyAddArgs {
     /// Link messages to the web console at this address: https://…
     #[arg(long, value_name = "URL", value_hint = ValueHint::Url)]
     pub(crate) console: Option<String>,
+}
+
+impl NotifyVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Add(_) => Needs::STATE.founds(Founds::ByTheWay),
+            _ => Needs::STATE,
+        }
+    }
 }

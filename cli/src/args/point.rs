@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::CountArgs;
+use super::needs::{Founds, Needs, Vaults};
 
 /// What can be done with recovery points.
 #[derive(Debug, Subcommand)]
@@ -87,4 +88,16 @@ pub(crate) struct PointDiffArgs {
     /// Compare only this disk
     #[arg(long, value_name = "NAME")]
     pub(crate) disk: Option<String>,
+}
+
+impl PointVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::List(_) | Self::Show { .. } => Needs::STATE.vaults(Vaults::There(None)).or_reads(),
+            Self::Hold { .. } | Self::Release(_) | Self::Remove(_) | Self::Undelete(_) => {
+                Needs::STATE.founds(Founds::ByTheWay).vaults(Vaults::There(None))
+            }
+            Self::Diff(_) => Needs::NOTHING,
+        }
+    }
 }

@@ -2,6 +2,8 @@
 
 use clap::{Args, Subcommand};
 
+use super::needs::{Founds, Needs};
+
 /// What can be done with policies.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyVerb {
@@ -126,4 +128,13 @@ pub(crate) struct PolicyPreviewArgs {
     /// How many of the next runs to show
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) runs: u32,
+}
+
+impl PolicyVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Create(_) => Needs::STATE.founds(Founds::Needed),
+            _ => Needs::STATE,
+        }
+    }
 }

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 
 use super::common::parse_label;
 use super::limit::parse_memory;
+use super::needs::{Needs, Vaults};
 
 /// What can be reported.
 #[derive(Debug, Subcommand)]
@@ -123,4 +124,13 @@ pub(crate) struct AuditReportArgs {
     /// End with exit code 3 if the trail is broken
     #[arg(long)]
     pub(crate) check: bool,
+}
+
+impl ReportVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Protection(_) | Self::Capacity(_) => Needs::STATE.vaults(Vaults::All).or_reads(),
+            Self::Audit(_) => Needs::STATE,
+        }
+    }
 }

@@ -8,6 +8,7 @@ use tresor_storage::keys::Grant;
 use tresor_vocabulary::level::Level;
 
 use super::common::{DetachArgs, one_of};
+use super::needs::{Founds, Needs, Vaults};
 use super::stores::{FailOverArgs, StoreVerb, VaultSeedArgs};
 
 /// What can be done with vaults.
@@ -298,4 +299,37 @@ pub(crate) struct KeyRemoveArgs {
     /// Somebody else may know its key or passphrase: new backups then use new data keys
     #[arg(long)]
     pub(crate) compromised: bool,
+}
+
+impl VaultVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        let writes = |vaults| Needs::WORKER.named("vault").founds(Founds::ByTheWay).vaults(vaults);
+        match self {
+            Self::Create(_) | Self::TakeOver { .. } => writes(Vaults::Given),
+            Self::Verify(args) => writes(Vaults::There(args.name.as_deref())).or_reads(),
+            // Stopping a deletion needs no key.
+            Self::Sweep(args) if args.only_sets() => Needs::STATE,
+            Self::Sweep(args) => writes(Vaults::There(args.name.as_deref())),
+            Self::Store(verb) => match verb {
+                StoreVerb::List { .. } | StoreVerb::Drain(_) | StoreVerb::Fill(_) | StoreVerb::Set(_) => Needs::STATE,
+                StoreVerb::Add(_) | StoreVerb::Remove(_) | StoreVerb::Replace(_) | StoreVerb::Verify(_) => {
+                    writes(Vaults::There(verb.vault()))
+                }
+            },
+            Self::FailOver(args) => writes(Vaults::There(Some(args.name.as_str()))),
+            Self::Seed(_) => Needs::NOTHING,
+            // The worker must not run, because this process needs its index.
+            Self::Rebuild { name } => Needs::STATE
+                .named("vault")
+                .founds(Founds::ByTheWay)
+                .vaults(Vaults::There(name.as_deref())),
+            Self::Remove(args) if args.delete_data => writes(Vaults::Given),
+            Self::Remove(_) => Needs::STATE.named("vault"),
+            Self::RecoveryKit(args) => writes(Vaults::There(args.name.as_deref())),
+            // The vault tells most of it, and the node how its space is freed.
+            Self::Show { name } => Needs::STATE.vaults(Vaults::There(name.as_deref())).or_reads(),
+            Self::List | Self::Key(KeyVerb::List) => Needs::NOTHING,
+            Self::Key(_) => writes(Vaults::There(None)),
+        }
+    }
 }

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::needs::Needs;
+
 /// What can be done with workers.
 #[derive(Debug, Subcommand)]
 pub(crate) enum WorkerVerb {
@@ -94,4 +96,13 @@ pub(crate) struct WorkerRemoveArgs {
     /// Do not ask
     #[arg(long)]
     pub(crate) yes: bool,
+}
+
+impl WorkerVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Start(_) | Self::Clean(_) | Self::Hook | Self::Guard | Self::Serve => Needs::NOTHING,
+            _ => Needs::STATE,
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Connects a verb with the node of its home.
 //!
-//! The `table` says what each verb needs. [`enter`] then runs the node in this process, or finds the process that runs it.
+//! `Verb::needs` says what each verb needs. [`enter`] then runs the node in this process, or finds the process that runs it.
 //!
 //! Names and keys of vaults stay in the home. The node makes and claims the vaults (`adding`), and takes over those that it does not
 //! know (`vaults`). The home then uses the node's claim, so a command may make the next keys of a vault. The node opens a vault with the
@@ -8,7 +8,6 @@
 
 mod adding;
 mod moved;
-mod table;
 mod vaults;
 
 use std::collections::BTreeSet;
@@ -18,10 +17,10 @@ use tresor_worker::home::Home;
 
 use crate::app::App;
 use crate::args::Verb;
+use crate::args::needs::{Founds, Needs, Vaults, Wants, Without};
 use crate::config::address::Target;
 use crate::embedded::{Access, Found, Host, MADE, Place, Seat, Serving, failed, find, found};
 use crate::error::CliError;
-use table::{Founds, Row, Vaults, Wants, Without};
 
 pub(super) use adding::{Adding, NewVault};
 pub(super) use moved::take_over;
@@ -36,7 +35,7 @@ const PATIENCE_TO_READ: Duration = Duration::from_secs(3);
 /// Runs the node of this home in this process, or finds the process that runs it. Does nothing if the verb needs no
 /// node: it means another cluster, or only reads a vault with its own key.
 pub(super) async fn enter(app: &App, verb: &Verb) -> Result<(), CliError> {
-    let row = Row::of(verb);
+    let row = verb.needs();
     if row.wants == Wants::Nothing
         || app.settings.cluster.value != Target::None
         || app.store().is_some() && row.vaults != Vaults::Given
@@ -81,7 +80,7 @@ fn without_node(app: &App, error: &CliError) {
     ));
 }
 
-async fn become_or_find(app: &App, row: Row<'_>, place: &Place, is_made: bool) -> Result<(), CliError> {
+async fn become_or_find(app: &App, row: Needs<'_>, place: &Place, is_made: bool) -> Result<(), CliError> {
     let patience = match row.without {
         Without::Reads => PATIENCE_TO_READ,
         Without::Fails => PATIENCE,
@@ -120,7 +119,7 @@ async fn become_or_find(app: &App, row: Row<'_>, place: &Place, is_made: bool) -
 
 /// Makes the node manage the vault that the verb needs. It leaves other vaults alone, because their stores may be away.
 /// Returns false if the command should read the vault by itself, because the node does not manage it yet.
-async fn settle(app: &App, row: Row<'_>, is_new: bool) -> Result<bool, CliError> {
+async fn settle(app: &App, row: Needs<'_>, is_new: bool) -> Result<bool, CliError> {
     let (home, node) = (app.home("node")?, app.node_of_home());
     let node = node.expect("it was entered before");
     let is_for_node = is_new && row.founds == Founds::Needed;
@@ -162,7 +161,7 @@ async fn settle(app: &App, row: Row<'_>, is_new: bool) -> Result<bool, CliError>
     Ok(true)
 }
 
-fn meant_vault(app: &App, home: &Home, row: Row<'_>) -> Result<Option<String>, CliError> {
+fn meant_vault(app: &App, home: &Home, row: Needs<'_>) -> Result<Option<String>, CliError> {
     match row.vaults {
         Vaults::There(given) => app.chosen_vault(home, given),
         Vaults::Meant => app.chosen_vault(home, None),
@@ -171,7 +170,7 @@ fn meant_vault(app: &App, home: &Home, row: Row<'_>) -> Result<Option<String>, C
 }
 
 /// Whether the verb can do without the node. Either the vault does not exist, or the verb only reads it with a key that the node does not have.
-fn reads_directly(app: &App, row: Row<'_>) -> Result<bool, CliError> {
+fn reads_directly(app: &App, row: Needs<'_>) -> Result<bool, CliError> {
     if !matches!(row.vaults, Vaults::All | Vaults::There(_)) {
         return Ok(false);
     }
