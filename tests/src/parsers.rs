@@ -609,7 +609,7 @@ fn object_names(bytes: &[u8]) {
     if let Some((cluster, index)) = names::parse_catalogue(&name) {
         assert_eq!(names::catalogue(cluster, index), name);
     }
-    if let Some((checkpoint, piece)) = names::parse_bitmap(&name) {
+    if let Some((checkpoint, piece)) = names::parse_checkpoint(&name) {
         assert_eq!(names::checkpoint(checkpoint, piece), name);
     }
     if let Some((cluster, index, number)) = names::parse_catalogue_part(&name) {

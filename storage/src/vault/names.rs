@@ -33,7 +33,7 @@ pub fn is_known(name: &str) -> bool {
     name == HEADER
         || parse_pack(name).is_some()
         || parse_index_segment(name).is_some()
-        || parse_bitmap(name).is_some()
+        || parse_checkpoint(name).is_some()
         || parse_point(name).is_some()
         || parse_key_revision(name).is_some()
         || parse_claim(name).is_some()
@@ -87,7 +87,7 @@ pub fn checkpoint(id: CheckpointId, piece: u32) -> String {
 }
 
 /// Reads the name of a checkpoint's piece.
-pub fn parse_bitmap(name: &str) -> Option<(CheckpointId, u32)> {
+pub fn parse_checkpoint(name: &str) -> Option<(CheckpointId, u32)> {
     let (group, rest) = name.strip_prefix(SLOTS)?.split_once('/')?;
     let [group] = unhex::<1>(group)?;
     let (writer, rest) = rest.split_once('/')?;
@@ -261,13 +261,13 @@ mod tests {
             let id = CheckpointId { group, writer, number, slots };
             let name = checkpoint(id, piece);
             prop_assert!(name.starts_with(&checkpoints(group)));
-            prop_assert_eq!(parse_bitmap(&name), Some((id, piece)));
+            prop_assert_eq!(parse_checkpoint(&name), Some((id, piece)));
             prop_assert_eq!(parse_index_segment(&name).or(parse_pack(&name)), None);
         }
 
         #[test]
         fn what_reads_as_a_checkpoint_is_its_name(name in "slots/[0-9a-f]{2}/[0-9a-f-]{40,52}/[0-9a-f]{8}-[0-9a-f]{16}-[0-9a-f]{7,9}") {
-            if let Some((id, piece)) = parse_bitmap(&name) {
+            if let Some((id, piece)) = parse_checkpoint(&name) {
                 prop_assert_eq!(checkpoint(id, piece), name);
             }
         }
@@ -286,8 +286,8 @@ mod tests {
             checkpoint(id, 2),
             "slots/3f/0000000000000007-0000000000000009-000000000000000b/00000001-0000000000000005-00000002"
         );
-        assert_eq!(parse_bitmap(&checkpoint(CheckpointId { group: 64, ..id }, 2)), None);
-        assert_eq!(parse_bitmap(&checkpoint(CheckpointId { slots: 0, ..id }, 2)), None);
+        assert_eq!(parse_checkpoint(&checkpoint(CheckpointId { group: 64, ..id }, 2)), None);
+        assert_eq!(parse_checkpoint(&checkpoint(CheckpointId { slots: 0, ..id }, 2)), None);
     }
 
     #[test]

@@ -66,7 +66,7 @@ impl Names {
             || names::parse_key_revision(&name).is_some()
             || names::parse_claim(&name).is_some()
             || names::parse_catalogue(&name).is_some()
-            || names::parse_bitmap(&name).is_some()
+            || names::parse_checkpoint(&name).is_some()
             || names::parse_catalogue_part(&name).is_some()
         {
             self.small.insert(name, length);

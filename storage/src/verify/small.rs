@@ -35,7 +35,7 @@ pub(crate) fn check(vault: VaultId, name: &str, bytes: &[u8]) -> Result<(), Form
         check_one_part(vault, ObjectKind::Manifest, FrameKind::Manifest, None, bytes)
     } else if names::parse_catalogue(name).is_some() || names::parse_catalogue_part(name).is_some() {
         check_one_part(vault, ObjectKind::Catalogue, FrameKind::Catalogue, None, bytes)
-    } else if let Some((id, piece)) = names::parse_bitmap(name) {
+    } else if let Some((id, piece)) = names::parse_checkpoint(name) {
         let id = PackId::new(id.writer, piece);
         check_one_part(vault, ObjectKind::Checkpoint, FrameKind::Checkpoint, Some(id), bytes)
     } else if names::parse_list(name).is_some() || names::parse_list_part(name).is_some() {
@@ -130,7 +130,7 @@ pub(super) fn open(vault: &Vault, name: &str, bytes: &[u8]) -> Result<()> {
         Manifest::open(&vault.keyring, &vault.ids, vault.profile, vault.id, name, bytes)?;
     } else if let Some((cluster, index)) = names::parse_catalogue(name) {
         Catalogue::open(&vault.keyring, vault.id, CatalogueId { cluster, index }, bytes)?;
-    } else if names::parse_bitmap(name).is_some() {
+    } else if names::parse_checkpoint(name).is_some() {
         let (_, plain) = open_object(&vault.keyring, ObjectKind::Checkpoint, vault.id, name, bytes)?;
         CheckpointPiece::decode(&plain)?;
     } else if let Some(id) = names::parse_list(name) {

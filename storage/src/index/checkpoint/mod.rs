@@ -50,7 +50,7 @@ impl Listed {
     fn of(listed: impl IntoIterator<Item = String>, group: u8) -> Self {
         let mut found = Self::default();
         for name in listed {
-            match names::parse_bitmap(&name) {
+            match names::parse_checkpoint(&name) {
                 Some((id, piece)) if id.group == group => {
                     found.pieces.entry(id).or_default().insert(piece);
                 }

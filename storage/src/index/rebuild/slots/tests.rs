@@ -354,7 +354,7 @@ async fn once_a_group_cannot_be_taken_no_other_is_begun() {
     let name = store
         .names("")
         .into_iter()
-        .find(|name| names::parse_bitmap(name).is_some_and(|(id, piece)| (id.group, piece) == (1, 0)));
+        .find(|name| names::parse_checkpoint(name).is_some_and(|(id, piece)| (id.group, piece) == (1, 0)));
     let name = name.unwrap();
     let mut bytes = store.bytes(&name).unwrap().to_vec();
     bytes[4] += 1;
