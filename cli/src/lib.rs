@@ -1,14 +1,6 @@
-//! What the program `tresor` is made of: arguments, settings, output. The other crates do the work.
+//! The program `tresor`: its start, and the verbs that start a node or that create and change vaults.
 //!
-//! # The node of a home (`embedded`)
-//!
-//! A single coordinator leads at once, without an election. A backup adds six log entries: the term, the worker's start, the job, its
-//! lease, its end, and the attempt's log. Each is synced once, and none waits for a timer. Opening the database writes nothing.
-//!
-//! Only the web console hands the node over to a `tresor node start`. Before a command's node exits, it waits up to a minute for catalogues.
-//!
-//! `tresor vault sweep` asks its own node for each step, so garbage collection ends with the command. If the disk is full, the node first
-//! deletes its reserve file (`embedded/reserve_file`) to make room for its log.
+//! `cli/base` has what all verbs share, and `cli/commands` has the other verbs.
 //!
 //! # Keys of a home (`verb/bootstrap`)
 //!
@@ -17,26 +9,16 @@
 //!
 //! The home replaces its key file when the vault trusts the new one. After an interruption the next command does so, or `tresor node start`
 //! within 15 minutes. A take-over keeps an old key file that no longer opens the vault, under another name.
+#![allow(clippy::result_large_err, reason = "a command fails only once")]
 
-mod app;
-mod args;
-mod cluster;
-mod config;
-mod confirm;
-mod embedded;
-mod error;
-mod exit;
-mod hint;
 mod logging;
-mod metrics;
-mod otlp;
-mod resolve;
 mod run;
-mod screen;
-mod signals;
 mod support;
-mod unlock;
 mod verb;
+
+use tresor_cli_base::{
+    app, args, cluster, config, confirm, embedded, error, exit, hint, metrics, otlp, screen, signals,
+};
 
 pub use run::run;
 

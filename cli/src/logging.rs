@@ -26,6 +26,11 @@ const OURS: [&str; 5] = [
 ];
 /// The released path of each module, and the log target that it has in its inner crate.
 const TARGETS: &[(&str, &str)] = &[
+    ("tresor::app", "tresor_cli_base::app"),
+    ("tresor::cluster", "tresor_cli_base::cluster"),
+    ("tresor::embedded", "tresor_cli_base::embedded"),
+    ("tresor::otlp", "tresor_cli_base::otlp"),
+    ("tresor::verb", "tresor_cli_commands"),
     ("tresor_coordinator::clocks", "tresor_coordinator_node::clocks"),
     ("tresor_coordinator::lead", "tresor_coordinator_leader"),
     ("tresor_coordinator::node", "tresor_coordinator_node::node"),

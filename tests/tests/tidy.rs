@@ -17,7 +17,9 @@ const LINES_MAX: usize = 700;
 const CRATE_LINES_MAX: usize = 15_000;
 
 /// The crates inside `coordinator` and `worker`, lowest first. Each may use the crates that it names, and what those may use.
-const INNER: [(&str, &[&str]); 18] = [
+const INNER: [(&str, &[&str]); 20] = [
+    ("tresor-cli-base", &[]),
+    ("tresor-cli-commands", &["tresor-cli-base"]),
     ("tresor-coordinator-raft", &[]),
     ("tresor-coordinator-schedule", &[]),
     ("tresor-coordinator-state", &[]),
@@ -53,7 +55,7 @@ const INNER: [(&str, &[&str]); 18] = [
 
 /// The crate in whose directory an inner crate is.
 fn outer(inner: &str) -> &str {
-    inner.rsplit_once('-').unwrap().0
+    inner.rsplit_once('-').unwrap().0.trim_end_matches("-cli")
 }
 
 fn root() -> &'static Path {
@@ -188,10 +190,10 @@ fn folders_import_nothing_that_stands_above_them() {
     // Each folder, and those beside it that its code must not name. What decides is below, and knows nobody who asks.
     let above: [(&str, &[&str]); 6] = [
         ("worker/pipeline/src/index", &["home"]),
-        ("cli/src/args", &["config", "cluster", "embedded", "app", "verb"]),
-        ("cli/src/config", &["cluster", "embedded", "app", "verb"]),
-        ("cli/src/cluster", &["embedded", "app", "verb"]),
-        ("cli/src/embedded", &["app", "verb"]),
+        ("cli/base/src/args", &["config", "cluster", "embedded", "app"]),
+        ("cli/base/src/config", &["cluster", "embedded", "app"]),
+        ("cli/base/src/cluster", &["embedded", "app"]),
+        ("cli/base/src/embedded", &["app"]),
         ("cli/src/support", &["verb"]),
     ];
     let sources = files(&[".rs"]);
@@ -279,18 +281,20 @@ fn rust_files_have_one_subject() {
 }
 
 #[test]
-fn the_crates_of_coordinator_and_worker_stay_small() {
+fn the_crates_of_cli_coordinator_and_worker_stay_small() {
     let mut lines: BTreeMap<String, usize> = BTreeMap::new();
     for path in files(&[".rs"]) {
         let name = path.to_str().unwrap();
-        let is_ours = ["coordinator/", "worker/"].iter().any(|top| name.starts_with(top));
+        let is_ours = ["cli/", "coordinator/", "worker/"]
+            .iter()
+            .any(|top| name.starts_with(top));
         let is_test = ["test", "simulation"].iter().any(|word| name.contains(word));
         if let Some((directory, _)) = name.split_once("/src/").filter(|_| is_ours && !is_test) {
             let count = read(&path).lines().take_while(|line| *line != "mod tests {").count();
             *lines.entry(directory.to_owned()).or_default() += count;
         }
     }
-    assert_eq!(lines.len(), INNER.len() + 2);
+    assert_eq!(lines.len(), INNER.len() + 3);
     let large = lines.iter().filter(|(_, lines)| **lines > CRATE_LINES_MAX);
     let found: Vec<String> = large.map(|(name, lines)| format!("{name}: {lines} lines")).collect();
     assert_none(&found, "split these crates");

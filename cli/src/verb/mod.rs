@@ -1,38 +1,21 @@
 //! Runs each verb: opens what it needs, calls the other crates, and words the answer.
 
-mod audit;
 mod backup;
 mod bootstrap;
 mod cluster;
-mod completion;
 mod config;
 mod console;
 mod coordinator;
-mod disks;
-mod explain;
-mod files;
-mod hosts;
-mod item;
-mod job;
-mod left;
-mod limit;
-mod login;
-mod machine;
-mod man;
-mod notify;
-mod places;
-mod point;
-mod policy;
 mod process;
-mod reference;
-mod report;
-mod restore;
-mod serve;
-pub(crate) mod shown;
 mod status;
 mod support;
 mod vault;
 mod worker;
+
+use tresor_cli_commands::{
+    audit, completion, disks, explain, files, hosts, item, job, left, limit, login, machine, man, notify, places,
+    point, policy, reference, report, restore, serve, shown,
+};
 
 use std::time::Instant;
 

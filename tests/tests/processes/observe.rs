@@ -184,7 +184,8 @@ fn long_every_metric_is_in_the_documentation_as_it_is_shown() {
 
     let (leader, worker) = (cluster.http_address("c1"), cluster.metrics_address("w1"));
     let mut families = Families::new();
-    let snapshot = root().join("cli/src/snapshots/tresor__metrics__tests__the_text_of_a_successful_backup.snap");
+    let snapshot =
+        root().join("cli/base/src/snapshots/tresor_cli_base__metrics__tests__the_text_of_a_successful_backup.snap");
     collect(&std::fs::read_to_string(snapshot).unwrap(), &mut families);
     let mut running = None;
     // What is shown only while a job runs, or was just counted.

@@ -1,0 +1,338 @@
+//! What every verb works with: settings, the two streams, and the ways to a vault.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use tokio_util::sync::CancellationToken;
+use tresor_storage::throttle::Throttle;
+use tresor_vocabulary::causes::chain;
+use tresor_worker::home::{self, HeldVault, Home, KnownPoint, OpenVault, Place, Points};
+
+use crate::args::GlobalArgs;
+use crate::cluster::{Cluster, ClusterError, Kept};
+use crate::config::address::Target;
+use crate::config::{Origin, Settings, StoreTables};
+use crate::embedded::{Access, Seat};
+use crate::error::{CliError, Doing as _};
+use crate::human;
+use crate::resolve::resolve_point;
+use crate::screen::Screen;
+use crate::signals::{self, Signals};
+use crate::unlock::Secrets;
+
+pub struct App {
+    pub settings: Settings,
+    pub screen: Screen,
+    /// When the call began.
+    pub now: Timestamp,
+    pub stores: StoreTables,
+    /// Limits what this process itself writes to disks.
+    pub disks: Arc<Throttle>,
+    pub secrets: Secrets,
+    /// Stores that the command line names.
+    given: Vec<String>,
+    node: Mutex<Option<Arc<Seat>>>,
+}
+
+impl App {
+    pub fn new(args: &GlobalArgs, settings: Settings, screen: Screen) -> Self {
+        let stores = StoreTables::new(settings.stores.clone(), &settings.home.value);
+        let secrets = Secrets::new(args, &settings, &screen);
+        Self {
+            settings,
+            screen,
+            now: Timestamp::now(),
+            stores,
+            disks: Arc::default(),
+            secrets,
+            given: args.store.clone(),
+            node: Mutex::default(),
+        }
+    }
+
+    /// Opens the home, and makes its folder if needed. `verb` tells other processes what this one does.
+    pub fn home(&self, verb: &str) -> Result<Home, CliError> {
+        let path = &self.settings.home.value;
+        Home::open(path, verb).doing(|| format!("could not open home {}", path.display()))
+    }
+
+    /// The cluster that the settings name, or the node of this home if the verb entered it. With `--store` there is
+    /// none. It is an error if the command line names both.
+    pub fn cluster(&self) -> Result<Option<Cluster>, CliError> {
+        if self.given.is_empty() {
+            return self.cluster_with_store();
+        }
+        match self.settings.cluster.origin {
+            Origin::Option(_) if self.settings.cluster.value != Target::None => Err(CliError::usage(
+                "--store reads a vault without a cluster, so you cannot use it together with --cluster here",
+            )),
+            _ => Ok(None),
+        }
+    }
+
+    /// As [`Self::cluster`], for commands that tell the cluster which store to use.
+    pub fn cluster_with_store(&self) -> Result<Option<Cluster>, CliError> {
+        let home = &self.settings.home.value;
+        let patience = self.settings.cluster_patience.value;
+        let kept = match &self.settings.cluster.value {
+            Target::None => return Ok(self.node_of_home()),
+            Target::Socket(path) => return Ok(Some(Cluster::at_socket(path, patience, &self.screen))),
+            Target::Named(name) => {
+                Kept::load(home, name)?.ok_or_else(|| ClusterError::NotKept { cluster: name.clone() })?
+            }
+            // The person named these addresses, so use them even if the login knows newer ones.
+            Target::Members(addresses) => Kept {
+                addresses: addresses.clone(),
+                given: addresses.clone(),
+                ..Kept::find(home, addresses)?
+            },
+        };
+        let cluster = Cluster::kept(&kept, patience, &self.screen)?;
+        Ok(Some(cluster.keeping(home, kept, self.now)))
+    }
+
+    /// From now on the verb works with the node of its home.
+    pub fn enter(&self, seat: Seat) {
+        *self.node.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(seat));
+    }
+
+    /// From now on the verb works without the node. Returns the seat that it had there.
+    pub fn leave_node(&self) -> Option<Arc<Seat>> {
+        self.node.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// This process's seat at the node of its home, if the verb entered the node.
+    pub fn seat(&self) -> Option<Arc<Seat>> {
+        self.node.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn access(&self) -> Option<Access> {
+        Some(self.seat()?.access())
+    }
+
+    pub fn node_of_home(&self) -> Option<Cluster> {
+        let patience = self.settings.cluster_patience.value;
+        Some(Cluster::of_home(self.seat()?, patience, &self.screen))
+    }
+
+    /// Whether this process runs the node of its home, only for this verb. Jobs that it does not wait for stop when it ends.
+    pub fn is_node(&self) -> bool {
+        matches!(self.access(), Some(Access::Host { .. }))
+    }
+
+    /// Whether the node of this home runs for one command only, this one or another. Then nobody tries a failed job again.
+    pub fn is_node_brief(&self) -> bool {
+        matches!(
+            self.access(),
+            Some(Access::Host { .. } | Access::Guest { is_brief: true, .. })
+        )
+    }
+
+    /// Whether the node of this home can use a vault only while this command runs.
+    pub fn lends_keys(&self) -> bool {
+        self.seat().is_some_and(|seat| !seat.lent().is_empty())
+    }
+
+    /// Remembers that the verb waits for this job of its home's node.
+    pub fn awaits(&self, job: u64) {
+        if let Some(seat) = self.seat() {
+            seat.awaits(job);
+        }
+    }
+
+    /// Whether an earlier process started this job, and this process now runs the node.
+    pub fn is_left_over(&self, job: u64) -> bool {
+        matches!(self.access(), Some(Access::Host { began, .. }) if job <= began)
+    }
+
+    /// The cluster, for a verb that cannot work without one.
+    pub fn need_cluster(&self, verb: &'static str) -> Result<Cluster, CliError> {
+        match self.cluster()? {
+            Some(cluster) => Ok(cluster),
+            None if !self.given.is_empty() => Err(CliError::usage(format!(
+                "--store reads a vault without a cluster, so you cannot use it with {verb}"
+            ))),
+            None => Err(self.none_chosen(verb)),
+        }
+    }
+
+    /// As [`Self::need_cluster`], for a list. Returns none for a new home: its list is empty until it has a node.
+    ///
+    /// # Errors
+    /// As [`Self::need_cluster`], if the person may mean something else than this home: there is a login, or a vault that no node manages.
+    pub fn cluster_to_list(&self, verb: &'static str) -> Result<Option<Cluster>, CliError> {
+        let home = &self.settings.home.value;
+        let is_new = || -> Result<bool, CliError> {
+            let is_alone = self.given.is_empty() && Kept::names(home)?.is_empty();
+            Ok(is_alone && (!home.exists() || self.home(verb)?.vaults()?.is_empty()))
+        };
+        match self.cluster()? {
+            None if is_new()? => Ok(None),
+            Some(cluster) => Ok(Some(cluster)),
+            None => self.need_cluster(verb).map(Some),
+        }
+    }
+
+    /// The error for a verb that needs a cluster or a node when there is neither.
+    pub fn none_chosen(&self, verb: &'static str) -> CliError {
+        // The logins only improve the hint.
+        let logins = Kept::names(&self.settings.home.value).unwrap_or_default();
+        ClusterError::NoneChosen { verb, logins }.into()
+    }
+
+    /// Refuses an option that needs a cluster. Without one no job can go on alone, and there are no workers to choose from.
+    pub fn refuse(&self, is_given: bool, option: &'static str) -> Result<(), CliError> {
+        match is_given {
+            true => Err(self.none_chosen(option)),
+            false => Ok(()),
+        }
+    }
+
+    /// The error for a command that works only on this home, if the settings name a cluster.
+    pub fn not_in_cluster(&self, what: &str) -> CliError {
+        CliError::usage_hint(
+            format!(
+                "{what} works on this home, not on cluster {}",
+                self.settings.cluster.value
+            ),
+            "use --cluster '' to work on this home",
+        )
+    }
+
+    /// The name of the vault that a cluster should use: the verb's argument, or the setting. Empty lets the cluster choose `main` or its only vault.
+    pub fn cluster_vault(&self, given: Option<&str>) -> String {
+        let setting = &self.settings.vault;
+        match given {
+            Some(name) => name.to_owned(),
+            None if setting.origin != Origin::Default => setting.value.clone(),
+            None => String::new(),
+        }
+    }
+
+    /// The vault in which to look for an item by name. Several vaults of a home may have the same item, so there the answer always names one.
+    pub fn meant_vault(&self, cluster: &Cluster) -> Result<String, CliError> {
+        if !cluster.is_of_home() {
+            return Ok(self.cluster_vault(None));
+        }
+        Ok(self.chosen_vault(&self.home("node")?, None)?.unwrap_or_default())
+    }
+
+    /// The store that the command line names; the first of several.
+    pub fn store(&self) -> Option<&str> {
+        self.given.first().map(String::as_str)
+    }
+
+    /// Further stores, for a new vault.
+    pub fn more_stores(&self) -> &[String] {
+        self.given.get(1..).unwrap_or_default()
+    }
+
+    /// The vault to use: the verb's argument, or the setting, or `main`, or the only vault. None if the home has no vault.
+    pub fn chosen_vault(&self, home: &Home, given: Option<&str>) -> Result<Option<String>, CliError> {
+        let setting = &self.settings.vault;
+        match given {
+            Some(name) => Ok(Some(name.to_owned())),
+            None if setting.origin != Origin::Default => Ok(Some(setting.value.clone())),
+            None => Ok(home.default_vault()?.map(|entry| entry.name)),
+        }
+    }
+
+    /// As [`Self::chosen_vault`]. In a home without a vault, the name that its first vault would get.
+    pub fn vault_name(&self, home: &Home, given: Option<&str>) -> Result<String, CliError> {
+        Ok(self
+            .chosen_vault(home, given)?
+            .unwrap_or_else(|| self.settings.vault.value.clone()))
+    }
+
+    /// Whether the command line names a key or a passphrase.
+    pub fn has_explicit_key(&self) -> bool {
+        self.secrets.is_explicit()
+    }
+
+    /// Opens a vault to read it: the one at `--store`, without using the home, or the one with this name.
+    pub async fn open_for_reading(&self, verb: &str, given: Option<&str>) -> Result<OpenVault, CliError> {
+        self.open(verb, given, false).await
+    }
+
+    /// As [`Self::open_for_reading`], in one store alone: what is damaged there does not come from another one.
+    pub async fn open_alone(&self, verb: &str, given: Option<&str>) -> Result<OpenVault, CliError> {
+        self.open(verb, given, true).await
+    }
+
+    async fn open(&self, verb: &str, given: Option<&str>, is_alone: bool) -> Result<OpenVault, CliError> {
+        if let Some(url) = self.store() {
+            let opening = home::open_for_reading(None, Place::Url(url), &self.secrets, &self.stores);
+            return Box::pin(opening)
+                .await
+                .doing(|| format!("could not open the vault at {}", human::url(url)));
+        }
+        let home = self.home(verb)?;
+        let name = self.vault_name(&home, given)?;
+        let place = match is_alone {
+            true => Place::Alone(&name),
+            false => Place::Named(&name),
+        };
+        let opening = home::open_for_reading(Some(&home), place, &self.secrets, &self.stores);
+        Box::pin(opening).await.doing(|| format!("could not open vault {name}"))
+    }
+
+    /// Refuses `--store` for a verb that writes to a vault.
+    pub fn refuse_store(&self, name: &str) -> Result<(), CliError> {
+        if self.given.is_empty() {
+            return Ok(());
+        }
+        Err(CliError::usage_hint(
+            "--store only reads a vault; only the home that holds the vault can write to it",
+            format!(
+                "make a new vault with `tresor vault create {name} --store URL`, or take an existing one away from its home with `tresor vault take-over {name} --store URL`; then run this command again without --store"
+            ),
+        ))
+    }
+
+    /// Opens a vault to change its keys or to delete it. Neither needs the index.
+    pub async fn open_for_change(&self, home: &Home, name: &str) -> Result<HeldVault, CliError> {
+        self.refuse_store(name)?;
+        let opening = async {
+            let entry = home.vault(name)?;
+            home::open_for_change(home, &entry, &self.secrets, &self.stores).await
+        };
+        let vault = Box::pin(opening)
+            .await
+            .doing(|| format!("could not open vault {name}"))?;
+        self.tell_damaged(&vault.points);
+        Ok(vault)
+    }
+
+    fn tell_damaged(&self, points: &Points) {
+        for damaged in &points.damaged {
+            let chain = chain(&damaged.error);
+            // The warning names the object already.
+            let why = chain
+                .strip_prefix(&format!("read {}: ", damaged.name))
+                .unwrap_or(&chain);
+            let (name, why) = (human::plain(&damaged.name), human::plain(why));
+            self.screen.say(&format!("warning: {name} cannot be read: {why}"));
+        }
+    }
+
+    /// All points of a vault. Prints a warning for each manifest that it cannot read.
+    pub async fn points(&self, vault: &OpenVault) -> Result<Points, CliError> {
+        let points = home::load_points(&vault.vault)
+            .await
+            .doing(|| String::from("could not read the recovery points"))?;
+        self.tell_damaged(&points);
+        Ok(points)
+    }
+
+    /// Finds the point that a text names. Times without a zone are in this machine's zone.
+    pub fn resolve<'a>(&self, points: &'a Points, text: &str) -> Result<&'a KnownPoint, CliError> {
+        Ok(resolve_point(&points.points, text, &TimeZone::system())?)
+    }
+
+    /// Starts to listen for signals. The first one cancels the token.
+    pub fn signals(&self) -> Result<(Signals, CancellationToken), CliError> {
+        let cancel = CancellationToken::new();
+        Ok((signals::listen(&self.screen, cancel.clone())?, cancel))
+    }
+}

@@ -1,0 +1,15 @@
+//! `tresor explain`.
+
+use clap::Args;
+
+/// Explains why a job waits or failed, why an item is late, or why a point stays or expires
+#[derive(Debug, Args)]
+pub struct ExplainArgs {
+    /// What to explain
+    #[arg(value_name = "KIND", value_parser = ["job", "item", "point"])]
+    pub kind: String,
+
+    /// A job's number, an item's name, or a point, named as in every command
+    #[arg(value_name = "NAME")]
+    pub name: String,
+}

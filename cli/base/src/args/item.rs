@@ -1,0 +1,129 @@
+//! `tresor item …`.
+
+use clap::{Args, Subcommand};
+
+use super::common::{CountArgs, parse_label};
+use super::formats::FormatArgs;
+use super::machine::{ItemDiscoverArgs, MachineArgs, RuleVerb};
+use super::needs::{Founds, Needs, Vaults};
+
+/// What can be done with items.
+#[derive(Debug, Subcommand)]
+pub enum ItemVerb {
+    Protect(Box<ItemProtectArgs>),
+    List(ItemListArgs),
+    /// Shows one item: its disks, its policy, its newest point, and its next backup
+    Show {
+        /// The item
+        #[arg(value_name = "ITEM")]
+        item: String,
+    },
+    Rename(ItemRenameArgs),
+    Unprotect(ItemUnprotectArgs),
+    Discover(ItemDiscoverArgs),
+    /// Rules: which new VMs the cluster protects automatically
+    #[command(subcommand, arg_required_else_help = true)]
+    Rule(RuleVerb),
+}
+
+/// Protects an item: from now on its policy says when to back it up
+///
+/// The policy's schedule or `tresor backup --item ITEM` makes the first recovery point. Without --policy the item gets
+/// the policy "default", if it exists, and the command explains that policy first. Without DISK the command changes an
+/// existing item, and protects it again if it was not protected. Settings that you do not name stay as they are.
+#[derive(Debug, Args)]
+pub struct ItemProtectArgs {
+    /// The item
+    #[arg(value_name = "ITEM")]
+    pub item: String,
+
+    /// A disk: HOST:PATH, or PATH with --worker. NAME=HOST:PATH gives it a name (default: the file's name without its
+    /// extension)
+    #[arg(value_name = "DISK")]
+    pub disks: Vec<String>,
+
+    /// The policy that says when to back up the item, and which points to keep
+    #[arg(long, value_name = "NAME")]
+    pub policy: Option<String>,
+
+    /// The host whose worker reads the disks
+    #[arg(long, value_name = "HOST")]
+    pub worker: Option<String>,
+
+    /// Any worker with this label may read the disks; may be repeated
+    #[arg(long = "worker-label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub worker_labels: Vec<(String, String)>,
+
+    /// Give the item this label; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub labels: Vec<(String, String)>,
+
+    #[command(flatten)]
+    pub machine: MachineArgs,
+
+    #[command(flatten)]
+    pub formats: FormatArgs,
+
+    /// Also read disks that are in use or change during a backup; marks the points as live
+    #[arg(long)]
+    pub allow_live: bool,
+
+    /// Let images refer to files outside their directory. Use this only for images from a trusted source
+    #[arg(long)]
+    pub allow_backing: bool,
+
+    /// Protect the item here even if another vault already protects it
+    #[arg(long)]
+    pub also: bool,
+}
+
+/// Lists items by name
+#[derive(Debug, Args)]
+pub struct ItemListArgs {
+    /// Show only items with this label; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub labels: Vec<(String, String)>,
+
+    /// Show only those in this state
+    #[arg(long, value_name = "STATE")]
+    #[arg(value_parser = ["ok", "late", "failing", "never", "no-schedule", "unprotected"])]
+    pub state: Option<String>,
+
+    #[command(flatten)]
+    pub limit: CountArgs,
+}
+
+/// Renames an item, and keeps its points
+#[derive(Debug, Args)]
+pub struct ItemRenameArgs {
+    /// The item
+    #[arg(value_name = "ITEM")]
+    pub item: String,
+
+    /// Its new name
+    #[arg(value_name = "NAME")]
+    pub name: String,
+}
+
+/// Stops backing up an item, and keeps its existing points
+#[derive(Debug, Args)]
+pub struct ItemUnprotectArgs {
+    /// The item
+    #[arg(value_name = "ITEM")]
+    pub item: String,
+
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+}
+
+impl ItemVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Protect(_) => Needs::STATE.founds(Founds::Needed).vaults(Vaults::Meant),
+            // The worker sees them.
+            Self::Discover(_) => Needs::WORKER,
+            _ => Needs::STATE,
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! How machines of libvirt are named, and how they are backed up while they run.
+
+use clap::{Args, Subcommand};
+
+use super::common::parse_label;
+
+/// What is said of disks that are files. The worker finds those of a machine by itself.
+const OF_FILES: [&str; 6] = [
+    "disks",
+    "worker",
+    "worker_labels",
+    "formats",
+    "allow_live",
+    "allow_backing",
+];
+
+/// What is said of an item that is a machine.
+#[derive(Debug, Args)]
+pub struct MachineArgs {
+    /// Back up this libvirt VM, even while it runs: its name, its UUID, or HOST:NAME
+    #[arg(long, value_name = "MACHINE", conflicts_with_all = OF_FILES)]
+    pub machine: Option<String>,
+
+    /// Back up a QEMU that runs without libvirt, by its QMP socket: HOST:PATH, or PATH on this host. No other program may
+    /// be connected to the socket
+    #[arg(long, value_name = "SOCKET", conflicts_with = "machine", conflicts_with_all = OF_FILES)]
+    pub qmp: Option<String>,
+
+    /// How to quiesce the VM while its backup begins. agent: the guest agent freezes the file systems; suspend: the VM
+    /// is paused; none: the VM keeps running [default: agent]
+    #[arg(long, value_name = "HOW", value_parser = ["agent", "suspend", "none"])]
+    pub freeze: Option<String>,
+
+    /// Freeze only the file system at this mount point of the guest; may be repeated; '' for all [default: all]
+    #[arg(long = "mount", value_name = "PATH")]
+    pub mounts: Vec<String>,
+
+    /// Run this program from the host's hook directory before and after the freeze; '' for none
+    #[arg(long, value_name = "NAME")]
+    pub hook: Option<String>,
+
+    /// The timeout for each run of the hook [default: 30s]
+    #[arg(long, value_name = "TIME")]
+    pub hook_limit: Option<String>,
+
+    /// Back up the VM even if the hook fails
+    #[arg(long)]
+    pub hook_may_fail: bool,
+
+    /// Every Nth backup reads all disks in full, to check the VM's changed block tracking (CBT) [default: 30]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub read_all_every: Option<u32>,
+}
+
+impl MachineArgs {
+    /// Whether a machine is named.
+    pub fn names_one(&self) -> bool {
+        self.machine.is_some() || self.qmp.is_some()
+    }
+}
+
+/// The machine that a restore makes of a point.
+#[derive(Debug, Args)]
+pub struct NewMachineArgs {
+    /// Also define this VM in libvirt, with the restored disks in the directory PATH: NAME or HOST:NAME. It gets a new
+    /// UUID and new MAC addresses, and is not started. Without --to, the disks go into /var/lib/libvirt/images/NAME.
+    /// For several points: HOST, and each VM gets the name of its item
+    #[arg(long, value_name = "MACHINE", conflicts_with_all = ["disks", "allow_damage"])]
+    pub machine: Option<String>,
+
+    /// Connect a network interface that was in network OLD to the host's network NEW; may be repeated. All other
+    /// interfaces come up disconnected
+    #[arg(long = "network", value_name = "OLD=NEW", value_parser = parse_label, requires = "machine")]
+    pub networks: Vec<(String, String)>,
+
+    /// Keep the UUID and the MAC addresses, because the old VM is gone. With --overwrite this replaces a VM that is
+    /// shut off
+    #[arg(long, requires = "machine")]
+    pub same_identity: bool,
+
+    /// Start the VM
+    #[arg(long, requires = "machine")]
+    pub start: bool,
+
+    /// Instant recovery: start the VM immediately. It reads blocks that are not restored yet from the recovery point.
+    /// On a host without libvirt the command prints the options for QEMU
+    #[arg(long, requires = "machine", conflicts_with_all = ["overwrite", "in_place"])]
+    pub start_now: bool,
+}
+
+/// What can be done with rules.
+#[derive(Debug, Subcommand)]
+pub enum RuleVerb {
+    Add(RuleAddArgs),
+    /// Lists the rules in their order
+    List,
+    /// Removes a rule, and keeps the items that it made
+    Remove {
+        /// The rule
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+}
+
+/// Adds a rule that protects new VMs
+///
+/// The first rule that matches a VM applies. VMs that you unprotect stay unprotected.
+#[derive(Debug, Args)]
+pub struct RuleAddArgs {
+    /// Its name
+    #[arg(value_name = "NAME")]
+    pub name: String,
+
+    /// The policy of the new items
+    #[arg(long, value_name = "NAME")]
+    pub policy: String,
+
+    /// Only VMs whose name matches: * stands for any characters, ? for one
+    #[arg(long = "match", value_name = "PATTERN", default_value = "*")]
+    pub pattern: String,
+
+    /// Only VMs on this host
+    #[arg(long, value_name = "HOST", default_value = "")]
+    pub host: String,
+
+    /// Only VMs whose definition has this in its metadata; may be repeated
+    #[arg(long = "metadata", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub metadata: Vec<(String, String)>,
+}
+
+/// Lists the VMs on the workers' hosts, and which of them are protected
+#[derive(Debug, Args)]
+pub struct ItemDiscoverArgs {
+    /// Show only these: new (no rule protects them), protected, unprotected, or gone (no worker sees them)
+    #[arg(long, value_name = "STANDING", value_parser = ["new", "protected", "unprotected", "gone"])]
+    pub standing: Option<String>,
+}

@@ -1,0 +1,357 @@
+//! The command line: verbs, options and help.
+//!
+//! This module decides nothing. `config` combines the options in [`GlobalArgs`] with the environment and the settings file.
+
+mod audit;
+mod backup;
+mod cluster;
+mod common;
+mod console;
+mod coordinator;
+mod explain;
+mod files;
+mod formats;
+mod item;
+mod job;
+mod limit;
+mod login;
+mod machine;
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod mentions;
+pub mod needs;
+mod notify;
+mod point;
+mod policy;
+mod process;
+mod report;
+mod restore;
+mod serve;
+mod stores;
+mod support;
+mod vault;
+mod worker;
+
+use std::path::PathBuf;
+
+use clap::builder::styling::{AnsiColor, Styles};
+use clap::{Args, Parser, Subcommand, ValueEnum, ValueHint};
+
+pub use audit::*;
+pub use backup::*;
+pub use cluster::*;
+pub use console::*;
+pub use coordinator::*;
+pub use explain::*;
+pub use files::*;
+pub use formats::*;
+pub use item::*;
+pub use job::*;
+pub use limit::*;
+pub use login::*;
+pub use machine::*;
+use needs::{Founds, Needs, Vaults};
+pub use notify::*;
+pub use point::*;
+pub use policy::*;
+pub use process::*;
+pub use report::*;
+pub use restore::*;
+pub use serve::*;
+pub use stores::*;
+pub use support::*;
+pub use vault::*;
+pub use worker::*;
+
+const STYLES: Styles = Styles::styled()
+    .header(AnsiColor::Green.on_default().bold())
+    .usage(AnsiColor::Green.on_default().bold())
+    .literal(AnsiColor::Cyan.on_default().bold())
+    .placeholder(AnsiColor::Cyan.on_default());
+
+const GLOBAL: &str = "Options of every command";
+
+const EXIT_CODES: &str = "\
+Exit codes:
+    0 done          1 failed            2 usage           3 damage found      4 not found
+    5 denied or wrong key               6 held or changed by another          7 unreachable
+    8 full          130 interrupted";
+
+/// Backs up disks of virtual machines into an encrypted, deduplicated vault on any object storage.
+#[derive(Debug, Parser)]
+#[command(name = "tresor", bin_name = "tresor", version, styles = STYLES, max_term_width = 120, propagate_version = false)]
+#[command(disable_help_subcommand = true, after_help = EXIT_CODES)]
+pub struct Cli {
+    /// Settings for this call.
+    #[command(flatten)]
+    pub global: GlobalArgs,
+    /// What to do.
+    #[command(subcommand)]
+    pub verb: Verb,
+}
+
+/// Options of every command. They win over the environment, which wins over HOME/config.toml.
+#[derive(Debug, Args, Default)]
+pub struct GlobalArgs {
+    /// The directory for vaults, keys and the chunk index [env: TRESOR_HOME] [default: the user's data directory/tresor]
+    #[arg(long, global = true, value_name = "DIR", value_hint = ValueHint::DirPath, help_heading = GLOBAL)]
+    pub home: Option<PathBuf>,
+
+    /// The vault to work with [env: TRESOR_VAULT] [default: main]
+    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
+    pub vault: Option<String>,
+
+    /// Work with this cluster instead of the home: NAME after `tresor login`, HOST:PORT,… or unix:PATH [env:
+    /// TRESOR_CLUSTER] [default: none]
+    #[arg(long, global = true, value_name = "CLUSTER", help_heading = GLOBAL)]
+    pub cluster: Option<String>,
+
+    /// Print exactly one JSON value on standard output
+    #[arg(long, global = true, help_heading = GLOBAL)]
+    pub json: bool,
+
+    /// Show only errors, without progress and notes
+    #[arg(long, short, global = true, conflicts_with = "verbose", help_heading = GLOBAL)]
+    pub quiet: bool,
+
+    /// Log more to standard error: -v shows changes, -vv reasons, -vvv everything [env: TRESOR_LOG, a level or a
+    /// filter]
+    #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = GLOBAL)]
+    pub verbose: u8,
+
+    /// The format of log lines [env: TRESOR_LOG_FORMAT] [default: human]
+    #[arg(long, global = true, value_enum, value_name = "FORMAT", help_heading = GLOBAL)]
+    pub log_format: Option<LogFormat>,
+
+    /// Send spans to this OpenTelemetry collector, as OTLP over HTTP [env: OTEL_EXPORTER_OTLP_ENDPOINT] [default: none]
+    #[arg(long, global = true, value_name = "URL", value_hint = ValueHint::Url, help_heading = GLOBAL)]
+    pub otlp: Option<String>,
+
+    /// Write a backup's metrics into this file, for Prometheus' node exporter [env: TRESOR_METRICS_FILE]
+    #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = GLOBAL)]
+    pub metrics_file: Option<PathBuf>,
+
+    /// Use this store (file://, s3://, az://, gs://): to read a vault that the home does not know, or to make a vault
+    /// there
+    #[arg(long, global = true, value_name = "URL", help_heading = GLOBAL)]
+    pub store: Vec<String>,
+
+    /// Open the vault with this key file
+    #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = GLOBAL)]
+    #[arg(conflicts_with_all = ["recovery_kit", "passphrase_file"])]
+    pub key_file: Option<PathBuf>,
+
+    /// Open the vault with this recovery kit
+    #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = GLOBAL)]
+    #[arg(conflicts_with = "passphrase_file")]
+    pub recovery_kit: Option<PathBuf>,
+
+    /// Open the vault with the passphrase in this file's first line [env: TRESOR_PASSPHRASE_FILE] [default: ask]
+    #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath, help_heading = GLOBAL)]
+    pub passphrase_file: Option<PathBuf>,
+}
+
+/// How log lines look.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum LogFormat {
+    /// For people
+    Human,
+    /// One JSON object for each line
+    Json,
+}
+
+impl LogFormat {
+    /// Its word.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Human => "human",
+            Self::Json => "json",
+        }
+    }
+}
+
+/// The verbs.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    Backup(BackupArgs),
+    Restore(RestoreArgs),
+    Serve(ServeArgs),
+    /// Shows whether everything is protected, and which problems need attention
+    ///
+    /// The first line is the verdict. Without --check, the exit code is 0 even if there are problems. The text lists them,
+    /// and `warnings` with --json.
+    Status {
+        /// Give the verdict as the exit code: 0 if everything is safe, 3 if data are damaged, 1 if something else is not safe
+        #[arg(long)]
+        check: bool,
+    },
+    /// Items: protected VMs, their disks, and where to read them
+    #[command(subcommand, arg_required_else_help = true)]
+    Item(ItemVerb),
+    /// Policies: when to back up, and which points to keep
+    #[command(subcommand, arg_required_else_help = true)]
+    Policy(PolicyVerb),
+    /// Vaults: named sets of backups with their keys
+    #[command(subcommand, arg_required_else_help = true)]
+    Vault(VaultVerb),
+    /// Recovery points: one item at one moment
+    #[command(subcommand, arg_required_else_help = true)]
+    Point(PointVerb),
+    /// File-level restore: lists and restores single files of recovery points
+    #[command(subcommand, arg_required_else_help = true)]
+    Files(FilesVerb),
+    /// Jobs: backups, restores, verifies and other work
+    #[command(subcommand, arg_required_else_help = true)]
+    Job(JobVerb),
+    Explain(ExplainArgs),
+    Console(ConsoleArgs),
+    Login(LoginArgs),
+    Logout(LogoutArgs),
+    /// The whole cluster: its hosts, tokens and state
+    #[command(subcommand, arg_required_else_help = true)]
+    Cluster(ClusterVerb),
+    /// Coordinators: the processes that schedule jobs
+    #[command(subcommand, arg_required_else_help = true)]
+    Coordinator(CoordinatorVerb),
+    /// Workers: the processes that read, store and restore disks
+    #[command(subcommand, arg_required_else_help = true)]
+    Worker(WorkerVerb),
+    /// Limits: bandwidth, request rate and concurrent jobs
+    #[command(subcommand, arg_required_else_help = true)]
+    Limit(LimitVerb),
+    /// Notifications: messages about failures, late items and damage
+    #[command(subcommand, arg_required_else_help = true)]
+    Notify(NotifyVerb),
+    /// This home's node: runs schedules in standalone mode
+    #[command(subcommand, arg_required_else_help = true)]
+    Node(NodeVerb),
+    /// The audit trail: who did what
+    #[command(subcommand, arg_required_else_help = true)]
+    Audit(AuditVerb),
+    /// Reports: protection, capacity and audit
+    #[command(subcommand, arg_required_else_help = true)]
+    Report(ReportVerb),
+    SupportBundle(SupportBundleArgs),
+    /// Settings
+    #[command(subcommand, arg_required_else_help = true)]
+    Config(ConfigVerb),
+    /// Prints the completion script of a shell
+    ///
+    /// For bash: tresor completion bash > ~/.local/share/bash-completion/completions/tresor
+    Completion {
+        /// The shell
+        #[arg(value_enum)]
+        shell: clap_complete::Shell,
+    },
+    /// Writes the manual pages into a directory
+    #[command(hide = true)]
+    Man {
+        /// The directory, which is made if it does not exist
+        #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
+        folder: PathBuf,
+    },
+    /// Prints the reference of the command line as Markdown
+    #[command(hide = true)]
+    Reference,
+}
+
+impl Verb {
+    /// Of what runs until it is told to stop, what it is.
+    pub fn service(&self) -> Option<&'static str> {
+        match self {
+            Self::Coordinator(CoordinatorVerb::Start(_)) => Some("tresor-coordinator"),
+            Self::Worker(WorkerVerb::Start(_)) => Some("tresor-worker"),
+            Self::Node(NodeVerb::Start(_)) => Some("tresor-node"),
+            Self::Worker(WorkerVerb::Guard) => Some("tresor-guard"),
+            Self::Worker(WorkerVerb::Serve) => Some("tresor-serve"),
+            Self::Console(args) if args.is_for_team() => Some("tresor-console"),
+            _ => None,
+        }
+    }
+}
+
+/// What can be done with settings.
+#[derive(Debug, Subcommand)]
+pub enum ConfigVerb {
+    /// Shows every setting, and whether it comes from an option, the environment, the file or the default
+    ///
+    /// Also shows what `tresor login` has saved. It never shows secrets, because the settings only name the files that
+    /// contain them.
+    Show,
+}
+
+#[cfg(test)]
+mod released;
+
+impl Verb {
+    pub fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Backup(_) => Needs::WORKER
+                .named("backup")
+                .founds(Founds::ByTheWay)
+                .vaults(Vaults::Meant),
+            Self::Restore(_) => Needs::WORKER.named("restore").vaults(Vaults::There(None)).or_reads(),
+            // It lasts, and other commands need a worker meanwhile.
+            Self::Serve(_) => Needs::WORKER.named("serve").vaults(Vaults::There(None)).or_reads(),
+            // It serves all vaults of the home, and makes the first one itself.
+            Self::Console(_) => Needs::WORKER.named("console").founds(Founds::ByTheWay),
+            Self::Status { .. } => Needs::STATE.vaults(Vaults::All).or_reads(),
+            Self::Item(verb) => verb.needs(),
+            Self::Policy(verb) => verb.needs(),
+            Self::Vault(verb) => verb.needs(),
+            Self::Point(verb) => verb.needs(),
+            // They read many points, or much data. Without a worker, backups of that time would fail.
+            Self::Files(_) => Needs::WORKER.named("files").vaults(Vaults::There(None)).or_reads(),
+            Self::Job(verb) => verb.needs(),
+            Self::Explain(_) => Needs::STATE,
+            Self::Cluster(verb) => verb.needs(),
+            Self::Coordinator(verb) => verb.needs(),
+            Self::Worker(verb) => verb.needs(),
+            Self::Limit(verb) => verb.needs(),
+            Self::Notify(verb) => verb.needs(),
+            Self::Report(verb) => verb.needs(),
+            Self::SupportBundle(_) => Needs::STATE.vaults(Vaults::All).or_reads(),
+            Self::Audit(_) => Needs::STATE,
+            Self::Node(_) | Self::Login(_) | Self::Logout(_) | Self::Config(_) => Needs::NOTHING,
+            Self::Completion { .. } | Self::Man { .. } | Self::Reference => Needs::NOTHING,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::{Command, CommandFactory as _};
+
+    use super::*;
+
+    #[test]
+    fn the_definition_contradicts_itself_nowhere() {
+        Cli::command().debug_assert();
+    }
+
+    /// Otherwise clap gives the value of one to the other.
+    #[test]
+    fn no_argument_of_a_command_has_the_name_of_an_option_of_every_command() {
+        fn check(command: &Command, global: &BTreeSet<&str>) {
+            for below in command.get_subcommands() {
+                let names = below.get_arguments().map(|argument| argument.get_id().as_str());
+                let shared: Vec<&str> = names.filter(|name| global.contains(name)).collect();
+                assert!(shared.is_empty(), "{}: {shared:?}", below.get_name());
+                check(below, global);
+            }
+        }
+        let all = Cli::command();
+        let global = all.get_arguments().filter(|argument| argument.is_global_set());
+        let global = global.map(|argument| argument.get_id().as_str()).collect();
+        check(&all, &global);
+    }
+
+    #[test]
+    fn options_of_every_command_go_before_and_behind_the_verb() {
+        for line in [["tresor", "--json", "status"], ["tresor", "status", "--json"]] {
+            assert!(Cli::parse_from(line).global.json, "{line:?}");
+        }
+    }
+}

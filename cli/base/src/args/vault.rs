@@ -1,0 +1,335 @@
+//! `tresor vault …`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueHint};
+use tresor_storage::chunk::Profile;
+use tresor_storage::keys::Grant;
+use tresor_vocabulary::level::Level;
+
+use super::common::{DetachArgs, one_of};
+use super::needs::{Founds, Needs, Vaults};
+use super::stores::{FailOverArgs, StoreVerb, VaultSeedArgs};
+
+/// What can be done with vaults.
+#[derive(Debug, Subcommand)]
+pub enum VaultVerb {
+    Create(VaultCreateArgs),
+    /// Lists the vaults of this home, or of the cluster
+    List,
+    /// Shows one vault: its store, its keys, who may write to it, and how much it contains
+    Show {
+        /// The vault [default: the one of --vault]
+        #[arg(value_name = "NAME")]
+        name: Option<String>,
+    },
+    Verify(VaultVerifyArgs),
+    Sweep(VaultSweepArgs),
+    /// Rebuilds the chunk index of a vault from its store
+    Rebuild {
+        /// The vault [default: the one of --vault]
+        #[arg(value_name = "NAME")]
+        name: Option<String>,
+    },
+    /// Takes a vault over: from now on only this home may write to it
+    ///
+    /// Use this for a vault whose home is lost, with --store and a key, or for a vault that another home uses. The other
+    /// home's running backups fail, and it can no longer write. With --cluster the cluster takes the vault over. It needs
+    /// --store and --key-file, and keeps the key.
+    TakeOver {
+        /// The vault's name in this home [default: the one of --vault]
+        #[arg(value_name = "NAME")]
+        name: Option<String>,
+    },
+    RecoveryKit(VaultKitArgs),
+    Remove(VaultRemoveArgs),
+    /// Stores and replication: where a vault and its replicas are kept
+    #[command(subcommand, arg_required_else_help = true)]
+    Store(StoreVerb),
+    FailOver(FailOverArgs),
+    Seed(VaultSeedArgs),
+    /// Key slots: the keys and passphrases that open a vault
+    #[command(subcommand, arg_required_else_help = true)]
+    Key(KeyVerb),
+}
+
+/// Makes a vault in a store that has none yet
+///
+/// --store names the store; without it the vault is in the home. Repeat it for each replica. The command also makes a
+/// key file in the home. With --passphrase a passphrase opens the vault instead, and this host has no key. In a cluster
+/// a worker makes the vault, so workers must reach the store. The cluster keeps the key.
+#[derive(Debug, Args)]
+pub struct VaultCreateArgs {
+    /// The vault's name: 2 to 50 letters, digits and hyphens, beginning with a letter
+    #[arg(value_name = "NAME")]
+    pub name: String,
+
+    /// How the vault cuts disks into chunks; you cannot change this later
+    #[arg(long, value_parser = one_of(&PROFILES), default_value = "grain-32k")]
+    pub profile: Profile,
+
+    /// A label for the region of the store; with several stores one for each, in the same order
+    #[arg(long, value_name = "LABEL")]
+    pub region: Vec<String>,
+
+    /// In a home: open the vault with a passphrase instead of a key file. The command asks for it twice, or reads
+    /// --passphrase-file
+    #[arg(long)]
+    pub passphrase: bool,
+}
+
+impl VaultCreateArgs {
+    /// The region of the first store, the second, and so on.
+    pub fn region_of(&self, store: usize) -> String {
+        self.region.get(store).cloned().unwrap_or_default()
+    }
+}
+
+/// How disks are cut.
+const PROFILES: [(&str, &str, Profile); 3] = [
+    (
+        "grain-32k",
+        "16 to 128 KiB, on average 28 KiB: finds the most duplicates in disks of machines",
+        Profile::Grain32k,
+    ),
+    (
+        "grain-64k",
+        "On average 60 KiB: half as many chunks, but 4 % more bytes",
+        Profile::Grain64k,
+    ),
+    (
+        "fixed-64k",
+        "Always 64 KiB: for disks of databases, which change data in place",
+        Profile::Fixed64k,
+    ),
+];
+
+/// Checks that everything in a vault is still there and correct
+///
+/// The command lists damaged objects with the recovery points that need them. It ends with exit code 3 if it finds
+/// damage.
+#[derive(Debug, Args)]
+pub struct VaultVerifyArgs {
+    /// The vault [default: the one of --vault]
+    #[arg(value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// The verify level
+    #[arg(long, value_parser = one_of(&LEVELS), default_value = "checks")]
+    pub level: Level,
+
+    /// In a home: check only this pack, named as in messages: WRITER/SEQ
+    #[arg(long, value_name = "ID")]
+    pub pack: Option<String>,
+
+    /// In a cluster: check only this recovery point
+    #[arg(long, value_name = "POINT", conflicts_with = "pack")]
+    pub point: Option<String>,
+
+    #[command(flatten)]
+    pub detach: DetachArgs,
+}
+
+/// How deeply a vault is verified.
+pub(super) const LEVELS: [(&str, &str, Level); 5] = [
+    ("names", "All objects exist", Level::Names),
+    (
+        "checks",
+        "Their lengths and checksums are correct; needs no key for contents",
+        Level::Checks,
+    ),
+    (
+        "contents",
+        "Everything can be decrypted and decompressed, and has the correct name",
+        Level::Contents,
+    ),
+    (
+        "recipes",
+        "The vault has every chunk of every recovery point; does not read the chunks",
+        Level::Recipes,
+    ),
+    ("all", "All of these checks", Level::All),
+];
+
+/// Runs garbage collection: deletes data that no recovery point needs
+///
+/// Garbage collection also runs automatically: every day Tresor looks for unreferenced data, and deletes it a day
+/// later. Backups and restores continue meanwhile. Without an option the command does what is due now, and says what
+/// happens next.
+#[derive(Debug, Args)]
+pub struct VaultSweepArgs {
+    /// The vault [default: the one of --vault]
+    #[arg(value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// Delete nothing, but say how much can be freed
+    #[arg(long, conflicts_with_all = ["now", "pause", "resume", "min_age"])]
+    pub dry_run: bool,
+
+    /// Delete unreferenced data immediately, without the one-day grace period in which you could stop it
+    #[arg(long, conflicts_with_all = ["pause", "resume", "min_age"])]
+    pub now: bool,
+
+    /// Pause garbage collection: delete nothing more until --resume
+    #[arg(long, conflicts_with = "resume")]
+    pub pause: bool,
+
+    /// Resume garbage collection after --pause
+    #[arg(long)]
+    pub resume: bool,
+
+    /// The store's minimum billed storage duration, such as 30d: keep data that is younger than this; 0d turns this off
+    #[arg(long, value_name = "SPAN")]
+    pub min_age: Option<String>,
+
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+}
+
+impl VaultSweepArgs {
+    /// Whether the command only changes settings, so that it needs no key and no worker.
+    pub fn only_sets(&self) -> bool {
+        self.pause || self.resume || self.min_age.is_some()
+    }
+}
+
+/// Makes a recovery kit: a page that opens the vault if you lose everything else
+///
+/// Print the page, and keep it away from the backups. Each call adds another key slot.
+#[derive(Debug, Args)]
+pub struct VaultKitArgs {
+    /// The vault [default: the one of --vault]
+    #[arg(value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// Write the kit to this new file, which only you can read
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with = "stdout")]
+    pub out: Option<PathBuf>,
+
+    /// Print the kit, even if standard output is not a terminal
+    #[arg(long)]
+    pub stdout: bool,
+}
+
+/// Removes a vault from this home or cluster, or deletes it with all its data
+///
+/// Without --delete-data the store and the key file stay, and `tresor vault take-over` brings the vault back.
+#[derive(Debug, Args)]
+pub struct VaultRemoveArgs {
+    /// The vault
+    #[arg(value_name = "NAME")]
+    pub name: String,
+
+    /// In a home: permanently delete every recovery point and every object in the vault's store
+    #[arg(long)]
+    pub delete_data: bool,
+
+    /// Repeat the vault's name to confirm without a question
+    #[arg(long, value_name = "NAME")]
+    pub yes: Option<String>,
+}
+
+/// What can be done with the key slots of a vault (that of --vault).
+#[derive(Debug, Subcommand)]
+pub enum KeyVerb {
+    Add(KeyAddArgs),
+    /// Lists the key slots
+    List,
+    Rotate(KeyRotateArgs),
+    Remove(KeyRemoveArgs),
+}
+
+/// Adds a key slot: another passphrase or key file that opens the vault
+#[derive(Debug, Args)]
+pub struct KeyAddArgs {
+    /// The slot's name
+    #[arg(value_name = "SLOT")]
+    pub slot: String,
+
+    /// Write a new key file; without this option the command asks for a passphrase
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub new_key_file: Option<PathBuf>,
+
+    /// Read the new passphrase from this file's first line instead of asking
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with = "new_key_file")]
+    pub new_passphrase_file: Option<PathBuf>,
+
+    /// What the slot permits
+    #[arg(long, value_parser = one_of(&GRANTS), default_value = "full")]
+    pub grant: Grant,
+}
+
+/// What a slot allows.
+const GRANTS: [(&str, &str, Grant); 3] = [
+    ("full", "Everything: back up, restore, change keys", Grant::Full),
+    ("read", "Restore and verify", Grant::Read),
+    (
+        "sweep",
+        "List points and run garbage collection, without reading contents",
+        Grant::Sweep,
+    ),
+];
+
+/// Gives a key slot a new key file or passphrase
+///
+/// The old one stops working. The command rewrites no data. With --compromised new backups also use new data keys.
+#[derive(Debug, Args)]
+pub struct KeyRotateArgs {
+    /// The slot [default: the one of this home's key file]
+    #[arg(value_name = "SLOT")]
+    pub slot: Option<String>,
+
+    /// Somebody else may know the old key or passphrase
+    #[arg(long)]
+    pub compromised: bool,
+
+    /// Read the new passphrase from this file's first line instead of asking
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub new_passphrase_file: Option<PathBuf>,
+}
+
+/// Removes a key slot
+#[derive(Debug, Args)]
+pub struct KeyRemoveArgs {
+    /// The slot
+    #[arg(value_name = "SLOT")]
+    pub slot: String,
+
+    /// Somebody else may know its key or passphrase: new backups then use new data keys
+    #[arg(long)]
+    pub compromised: bool,
+}
+
+impl VaultVerb {
+    pub(super) fn needs(&self) -> Needs<'_> {
+        let writes = |vaults| Needs::WORKER.named("vault").founds(Founds::ByTheWay).vaults(vaults);
+        match self {
+            Self::Create(_) | Self::TakeOver { .. } => writes(Vaults::Given),
+            Self::Verify(args) => writes(Vaults::There(args.name.as_deref())).or_reads(),
+            // Stopping a deletion needs no key.
+            Self::Sweep(args) if args.only_sets() => Needs::STATE,
+            Self::Sweep(args) => writes(Vaults::There(args.name.as_deref())),
+            Self::Store(verb) => match verb {
+                StoreVerb::List { .. } | StoreVerb::Drain(_) | StoreVerb::Fill(_) | StoreVerb::Set(_) => Needs::STATE,
+                StoreVerb::Add(_) | StoreVerb::Remove(_) | StoreVerb::Replace(_) | StoreVerb::Verify(_) => {
+                    writes(Vaults::There(verb.vault()))
+                }
+            },
+            Self::FailOver(args) => writes(Vaults::There(Some(args.name.as_str()))),
+            Self::Seed(_) => Needs::NOTHING,
+            // The worker must not run, because this process needs its index.
+            Self::Rebuild { name } => Needs::STATE
+                .named("vault")
+                .founds(Founds::ByTheWay)
+                .vaults(Vaults::There(name.as_deref())),
+            Self::Remove(args) if args.delete_data => writes(Vaults::Given),
+            Self::Remove(_) => Needs::STATE.named("vault"),
+            Self::RecoveryKit(args) => writes(Vaults::There(args.name.as_deref())),
+            // The vault tells most of it, and the node how its space is freed.
+            Self::Show { name } => Needs::STATE.vaults(Vaults::There(name.as_deref())).or_reads(),
+            Self::List | Self::Key(KeyVerb::List) => Needs::NOTHING,
+            Self::Key(_) => writes(Vaults::There(None)),
+        }
+    }
+}

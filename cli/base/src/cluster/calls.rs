@@ -1,0 +1,70 @@
+//! One method for each call of the Admin service, generated from `admin.proto`.
+//!
+//! A call that only reads is repeated unchanged. A call that changes something gets an idempotency key here, so no verb can
+//! forget it. Every repetition has the same key. So the change happens once, whether the request or the answer was lost.
+
+use tonic::Streaming;
+use tresor_proto::v1;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::ids::random_bytes;
+
+use super::{Cluster, ClusterError};
+
+/// A method takes its request, or the request's only field.
+macro_rules! call {
+    ($name:ident($request:ident) -> $answer:ty, [$($key:ident)?], [], $slow:literal) => {
+        pub async fn $name(&self, request: v1::$request) -> Result<$answer, ClusterError> {
+            $(let mut request = request; request.$key = random_bytes::<16>().to_vec().into();)?
+            call!(@send self, $name, request, $slow)
+        }
+    };
+    ($name:ident($request:ident) -> $answer:ty, [$($key:ident)?], [$field:ident: $type:ty], $slow:literal) => {
+        pub async fn $name(&self, $field: $type) -> Result<$answer, ClusterError> {
+            let request = v1::$request { $field: $field.into(), $($key: random_bytes::<16>().to_vec().into())? };
+            call!(@send self, $name, request, $slow)
+        }
+    };
+    (@send $cluster:ident, $name:ident, $request:ident, $slow:literal) => {{
+        let patience = if $slow { $cluster.patience().of_long_tries() } else { $cluster.patience() };
+        Box::pin($cluster.repeat(patience, async |mut client| client.$name($request.clone()).await)).await
+    }};
+}
+
+macro_rules! calls {
+    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
+        $(call!($name($request) -> v1::$answer, $key, $only, $slow);)*
+    };
+}
+
+/// Only the opening of a stream is repeated. Its reader decides what a broken stream means.
+macro_rules! streams {
+    ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
+        $(call!($name($request) -> Streaming<v1::$answer>, $key, $only, $slow);)*
+    };
+}
+
+#[allow(dead_code, reason = "some calls are for the console")]
+impl Cluster {
+    tresor_proto::admin_calls!(calls);
+    tresor_proto::admin_streams!(streams);
+}
+
+impl Cluster {
+    /// An item of a vault. None if the cluster does not know it.
+    pub async fn find_item(&self, name: &str, vault: &str) -> Result<Option<v1::Item>, ClusterError> {
+        let (name, vault) = (name.to_owned(), vault.to_owned());
+        match self.get_item(v1::GetItemRequest { name, vault }).await {
+            Ok(item) => Ok(Some(item)),
+            Err(ClusterError::Refused(refusal)) if refusal.kind == Kind::Missing => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Cancels a job, unless it has ended already.
+    pub async fn end_job(&self, id: u64) -> Result<(), ClusterError> {
+        match self.cancel_job(id).await {
+            Err(ClusterError::Refused(_)) => Ok(()),
+            cancelled => cancelled.map(drop),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Connects to a cluster: over the socket of a node on this machine, or by TLS to its coordinators. TLS trusts only the
+//! cluster's own authority, and each request carries a token.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::service::Interceptor;
+use tonic::transport::Channel;
+use tresor_proto::tls::{self, CaCertificate, ConnectError, Connector, Fingerprint, Trust};
+use tresor_proto::token::ApiToken;
+use tresor_proto::trace;
+use tresor_vocabulary::address::Address;
+use tresor_vocabulary::causes::chain;
+use tresor_vocabulary::ids::{hex, unhex};
+
+use super::patience::Patience;
+use super::{Cluster, ClusterError, Kept};
+use crate::config::address::list;
+use crate::error::CliError;
+use crate::screen::Screen;
+
+/// The node of this home. Another process may start to run it between two calls.
+#[async_trait(?Send)]
+pub trait HomeNode: Send + Sync {
+    /// A channel to the process that runs the node now. It connects again if the connection breaks.
+    fn channel(&self) -> Channel;
+
+    /// Finds out which process runs the node now. Callers ask this if nobody answered, or if they need to know who runs
+    /// it. Returns whether this process has started to run it.
+    ///
+    /// # Errors
+    /// If nobody runs the node, and this process cannot run it either.
+    async fn look_again(&self) -> Result<bool, CliError>;
+}
+
+pub(super) enum Way {
+    /// The socket of a node on this machine. The file's permissions decide who may use it, so no token is needed.
+    Socket(PathBuf),
+    Home(Arc<dyn HomeNode>),
+    Members {
+        /// The coordinators' addresses, and the authority to trust.
+        connector: Connector,
+        /// The addresses as the person gave them.
+        addresses: Vec<String>,
+        /// None: each call of a console shows that of whoever looks.
+        token: Option<ApiToken>,
+    },
+}
+
+#[derive(Clone)]
+pub(crate) struct Bearer(Option<ApiToken>);
+
+impl Bearer {
+    pub(super) fn into_token(self) -> Option<ApiToken> {
+        self.0
+    }
+}
+
+impl Interceptor for Bearer {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+        if let Some(token) = &self.0 {
+            token.attach(request.metadata_mut());
+        }
+        trace::carry_in(&mut request);
+        Ok(request)
+    }
+}
+
+impl Way {
+    /// A channel that connects at its first use, and again if the connection breaks.
+    pub(super) fn channel(&self) -> Channel {
+        match self {
+            Self::Socket(path) => tls::local::channel(path),
+            Self::Home(node) => node.channel(),
+            Self::Members { connector, .. } => connector.channel(),
+        }
+    }
+
+    pub(super) fn bearer(&self) -> Bearer {
+        match self {
+            Self::Socket(_) | Self::Home(_) => Bearer(None),
+            Self::Members { token, .. } => Bearer(token.clone()),
+        }
+    }
+
+    /// Moves on to the leader if its address is known, else to another coordinator.
+    pub(super) fn turn(&self, leader: &str) {
+        let Self::Members {
+            connector, addresses, ..
+        } = self
+        else {
+            return;
+        };
+        let known = leader.parse::<Address>().is_ok();
+        let others = addresses.iter().filter(|address| *address != leader).cloned();
+        // An address that the cluster told us is trusted no more than our own ones: the certificate decides.
+        let turned = known && {
+            let all: Vec<String> = std::iter::once(leader.to_owned()).chain(others).collect();
+            connector.set_addresses(all).is_ok()
+        };
+        if !turned {
+            connector.skip();
+        }
+    }
+
+    pub(super) fn connected_to(&self) -> Option<Address> {
+        match self {
+            Self::Socket(_) | Self::Home(_) => None,
+            Self::Members { connector, .. } => connector.connected_to()?.parse().ok(),
+        }
+    }
+
+    /// Whether the call failed because another server answered at this address.
+    pub(super) fn untrusted(&self, status: &Status) -> Option<ClusterError> {
+        let Self::Members { addresses, .. } = self else {
+            return None;
+        };
+        let refusal = tls::refusal(status)?;
+        Some(ClusterError::Untrusted {
+            address: addresses.join(","),
+            why: refusal.to_string(),
+        })
+    }
+}
+
+pub struct Meeting {
+    /// The certificate of its authority, PEM.
+    pub ca: String,
+    /// Its id, 32 hexadecimal digits.
+    pub cluster: String,
+}
+
+/// Contacts a cluster of which only the authority's fingerprint is known. Sends no secret. Repeats the call while
+/// nobody answers, because a person may log in right after starting the first coordinator.
+///
+/// # Errors
+/// If nobody answers for as long as `patience`, or only servers without a certificate of that authority.
+pub async fn meet(
+    addresses: &[Address],
+    pinned: Fingerprint,
+    patience: Duration,
+    screen: &Screen,
+) -> Result<Meeting, ClusterError> {
+    let texts: Vec<String> = addresses.iter().map(Address::to_string).collect();
+    let name = list(addresses);
+    let mut patience = Patience::new(patience, &name, screen);
+    loop {
+        let contact = timeout(patience.of_one_try(), tls::first_contact(&texts, pinned)).await;
+        let error = match contact {
+            Ok(Ok(contact)) => {
+                return Ok(Meeting {
+                    ca: contact.ca.to_pem(),
+                    cluster: hex(&contact.server.name.cluster),
+                });
+            }
+            Ok(Err(error)) => of_connect(&error, &name),
+            Err(_) => ClusterError::Unreachable {
+                cluster: name.clone(),
+                why: String::from("no answer in time"),
+            },
+        };
+        let ClusterError::Unreachable { why, .. } = &error else {
+            return Err(error);
+        };
+        if !patience.wait(why).await {
+            return Err(error);
+        }
+    }
+}
+
+fn of_connect(error: &ConnectError, address: &str) -> ClusterError {
+    match tls::refusal(error) {
+        Some(refusal) => ClusterError::Untrusted {
+            address: address.to_owned(),
+            why: refusal.to_string(),
+        },
+        None => ClusterError::Unreachable {
+            cluster: address.to_owned(),
+            why: chain(error),
+        },
+    }
+}
+
+impl Cluster {
+    pub(crate) fn at_socket(path: &Path, patience: Duration, screen: &Screen) -> Self {
+        let name = format!("unix:{}", path.display());
+        Self::new(name, Way::Socket(path.to_owned()), patience, screen)
+    }
+
+    pub fn of_home(node: Arc<dyn HomeNode>, patience: Duration, screen: &Screen) -> Self {
+        Self::new(String::from("of this home"), Way::Home(node), patience, screen)
+    }
+
+    pub fn kept(kept: &Kept, patience: Duration, screen: &Screen) -> Result<Self, ClusterError> {
+        let met = Meeting {
+            ca: kept.ca.clone(),
+            cluster: kept.cluster.clone(),
+        };
+        Self::members(&kept.name, &met, &kept.tried(), Some(&kept.token), patience, screen)
+    }
+
+    /// A cluster that was met. Without a token it only serves a console.
+    pub fn members(
+        name: &str,
+        met: &Meeting,
+        addresses: &[Address],
+        token: Option<&ApiToken>,
+        patience: Duration,
+        screen: &Screen,
+    ) -> Result<Self, ClusterError> {
+        let damaged = |why: String| ClusterError::Damaged {
+            path: name.to_owned(),
+            why,
+        };
+        let ca =
+            CaCertificate::from_pem(&met.ca).map_err(|error| damaged(format!("has no usable authority: {error}")))?;
+        let cluster = unhex(&met.cluster).ok_or_else(|| damaged(String::from("has no cluster id")))?;
+        let addresses: Vec<String> = addresses.iter().map(Address::to_string).collect();
+        let connector = Connector::new(addresses.clone(), Trust::any_coordinator(ca, cluster))
+            .map_err(|error| damaged(format!("cannot be used: {}", chain(&error))))?;
+        let way = Way::Members {
+            connector,
+            addresses,
+            token: token.cloned(),
+        };
+        Ok(Self::new(name.to_owned(), way, patience, screen))
+    }
+}

@@ -1,0 +1,297 @@
+//! The client of a cluster's Admin service: which cluster to use, how to connect, and every call.
+//!
+//! `kept` has the files of a login, `connect` the channels, `calls` and `pages` the calls. `config::address` reads
+//! `--cluster`, and `error::cluster` says what a refusal means for the caller.
+//!
+//! A call is repeated while nobody can answer it, because coordinators restart and a new leader needs seconds. The setting
+//! `cluster_patience` limits the time. A repeated change has the same idempotency key as the first try (`calls`), so it happens only once.
+
+mod calls;
+mod connect;
+mod kept;
+mod pages;
+mod patience;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use tokio::time::timeout;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+use tresor_proto::token::ApiToken;
+use tresor_proto::v1::WhoAmIRequest;
+use tresor_proto::v1::admin_client::AdminClient;
+use tresor_vocabulary::address::{ADDRESSES_MAX, Address};
+
+use crate::screen::Screen;
+use connect::{Bearer, Way};
+use patience::Patience;
+
+pub use crate::error::cluster::{ClusterError, Refusal};
+pub use connect::{HomeNode, meet};
+pub use kept::{Kept, parse_token};
+pub use pages::{Go, Listed};
+
+/// How long to wait for an answer that the command does not need.
+const LOOK_TIME: Duration = Duration::from_secs(3);
+/// The largest answer. A page of a thousand rows has about one megabyte, and a status with all notes a little more.
+const ANSWER_MAX: usize = 64 << 20;
+
+pub(crate) type Client = AdminClient<InterceptedService<Channel, Bearer>>;
+
+pub struct Cluster {
+    name: String,
+    way: Way,
+    channel: Mutex<Channel>,
+    patience: Duration,
+    screen: Screen,
+    keeper: Option<Keeper>,
+}
+
+/// Keeps the addresses of a login up to date.
+struct Keeper {
+    home: PathBuf,
+    login: Kept,
+    /// Nobody has asked for the addresses lately.
+    is_old: bool,
+    has_looked: AtomicBool,
+}
+
+impl Keeper {
+    fn take(&self, coordinators: &[String], connected: Option<Address>) {
+        self.has_looked.store(true, Ordering::Relaxed);
+        let Some(addresses) = nearest_first(coordinators, connected) else {
+            return;
+        };
+        if addresses == self.login.addresses && !self.is_old {
+            return;
+        }
+        if let Err(error) = self.login.refresh(&self.home, &addresses) {
+            tracing::warn!(
+                error = error.chain(),
+                "could not save the new addresses of the coordinators"
+            );
+        }
+    }
+}
+
+/// The coordinators' addresses in an answer of the cluster. The one that answered comes first, because only that one may be reachable
+/// from here. None if nothing is readable, for instance in the answer of a later version. The login then keeps its addresses.
+fn nearest_first(coordinators: &[String], connected: Option<Address>) -> Option<Vec<Address>> {
+    let others: Vec<Address> = coordinators
+        .iter()
+        .map(|address| address.parse().ok())
+        .collect::<Option<_>>()?;
+    if others.is_empty() {
+        return None;
+    }
+    let is_other = |address: &Address| connected.as_ref() != Some(address);
+    let others: Vec<Address> = others.into_iter().filter(is_other).collect();
+    Some(connected.into_iter().chain(others).take(ADDRESSES_MAX).collect())
+}
+
+/// The field of a refusal that only says that jobs still check the stores.
+const CHECKING: &str = "checks";
+
+impl Cluster {
+    fn new(name: String, way: Way, patience: Duration, screen: &Screen) -> Self {
+        Self {
+            name,
+            channel: Mutex::new(way.channel()),
+            way,
+            patience,
+            screen: screen.clone(),
+            keeper: None,
+        }
+    }
+
+    /// The same cluster. Whenever it reports its coordinators' addresses, the login in `home` is updated.
+    pub(crate) fn keeping(self, home: &Path, login: Kept, now: Timestamp) -> Self {
+        let keeper = Keeper {
+            is_old: login.is_old(home, now),
+            home: home.to_owned(),
+            login,
+            has_looked: AtomicBool::new(false),
+        };
+        Self {
+            keeper: Some(keeper),
+            ..self
+        }
+    }
+
+    /// Reads the coordinators' addresses in an answer, if the answer has any.
+    pub fn nearest_first(&self, coordinators: &[String]) -> Option<Vec<Address>> {
+        nearest_first(coordinators, self.way.connected_to())
+    }
+
+    /// Takes the coordinators' addresses from an answer, if the answer has any.
+    pub fn hear_of<'a>(&self, coordinators: impl IntoIterator<Item = &'a str>) {
+        if let Some(keeper) = &self.keeper {
+            let coordinators: Vec<String> = coordinators.into_iter().map(str::to_owned).collect();
+            keeper.take(&coordinators, self.way.connected_to());
+        }
+    }
+
+    /// Asks for the coordinators' addresses if the first known coordinator did not answer, or if they are a day old.
+    /// The command does not need the answer, so this waits only a moment.
+    async fn look_for_coordinators(&self) {
+        let Some(keeper) = &self.keeper else { return };
+        let to = self.way.connected_to();
+        let is_elsewhere = to.is_some_and(|to| keeper.login.addresses.first() != Some(&to));
+        let is_due = keeper.is_old || is_elsewhere;
+        if !is_due || keeper.has_looked.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let mut client = self.client();
+        let answer = timeout(LOOK_TIME, client.who_am_i(WhoAmIRequest {})).await;
+        if let Ok(Ok(answer)) = answer {
+            keeper.take(&answer.into_inner().coordinators, self.way.connected_to());
+        }
+    }
+
+    /// Whether its members sign in with tokens.
+    pub fn has_tokens(&self) -> bool {
+        matches!(self.way, Way::Members { .. })
+    }
+
+    pub fn is_of_home(&self) -> bool {
+        matches!(self.way, Way::Home(_))
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// With what its requests show who asks. None: the connection says it.
+    pub fn token(&self) -> Option<ApiToken> {
+        self.way.bearer().into_token()
+    }
+
+    /// A channel to whoever answers now, for clients of their own.
+    pub fn line(&self) -> Channel {
+        self.channel().clone()
+    }
+
+    /// Goes on to the leader if its address is known, else to another coordinator.
+    pub fn turn(&self, leader: &str) {
+        self.way.turn(leader);
+        *self.channel() = self.way.channel();
+    }
+
+    fn channel(&self) -> std::sync::MutexGuard<'_, Channel> {
+        self.channel.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn client(&self) -> Client {
+        AdminClient::with_interceptor(self.channel().clone(), self.way.bearer()).max_decoding_message_size(ANSWER_MAX)
+    }
+
+    fn patience(&self) -> Patience<'_> {
+        Patience::new(self.patience, &self.name, &self.screen)
+    }
+
+    /// Repeats a call until the cluster answers or refuses it, or until the patience ends.
+    async fn repeat<T>(
+        &self,
+        mut patience: Patience<'_>,
+        mut call: impl AsyncFnMut(Client) -> Result<Response<T>, Status>,
+    ) -> Result<T, ClusterError> {
+        let mut is_checking = false;
+        loop {
+            let refusal = match timeout(patience.of_one_try(), call(self.client())).await {
+                Ok(Ok(answer)) => {
+                    self.look_for_coordinators().await;
+                    return Ok(answer.into_inner());
+                }
+                Ok(Err(status)) => self.judge(&status)?,
+                Err(_) => silent(),
+            };
+            // A check of a large vault takes longer than any patience. The coordinator has waited some seconds already.
+            if refusal.said && refusal.field == CHECKING {
+                if !std::mem::replace(&mut is_checking, true) {
+                    self.screen.note("waiting for the jobs that check the stores; `tresor job list` shows them, and Ctrl-C changes nothing");
+                }
+                patience.renew();
+                continue;
+            }
+            if self.is_node_now(&refusal).await? {
+                patience.renew();
+                continue;
+            }
+            if !patience.wait(&refusal.to_string()).await {
+                return Err(self.unreachable(&refusal));
+            }
+        }
+    }
+
+    /// Decides about a failure. If it may pass, returns it with the channel to try next. Else returns the error.
+    pub fn judge(&self, status: &Status) -> Result<Refusal, ClusterError> {
+        if let Some(untrusted) = self.way.untrusted(status) {
+            return Err(untrusted);
+        }
+        let refusal = Refusal::from(status);
+        if !refusal.may_pass() {
+            return Err(ClusterError::Refused(Box::new(refusal)));
+        }
+        // A coordinator that answered but could not help keeps its connection, and the next call goes to another one. A
+        // broken channel connects again by itself.
+        if refusal.said {
+            self.turn(&refusal.leader);
+        }
+        Ok(refusal)
+    }
+
+    /// Whether this process has started to run the node of its home, because the process that ran it has ended.
+    async fn is_node_now(&self, refusal: &Refusal) -> Result<bool, ClusterError> {
+        let Way::Home(node) = &self.way else {
+            return Ok(false);
+        };
+        if refusal.said {
+            return Ok(false);
+        }
+        let became = node.look_again().await.map_err(|error| ClusterError::Unreachable {
+            cluster: self.name.clone(),
+            why: error.chain(),
+        })?;
+        // The old channel led to the process that has ended. An earlier call of this process may have started the node meanwhile.
+        *self.channel() = self.way.channel();
+        Ok(became)
+    }
+
+    fn unreachable(&self, refusal: &Refusal) -> ClusterError {
+        ClusterError::Unreachable {
+            cluster: self.name.clone(),
+            why: refusal.to_string(),
+        }
+    }
+}
+
+fn silent() -> Refusal {
+    Refusal::from(&Status::deadline_exceeded("no answer in time"))
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+    use crate::config::address::list;
+
+    #[test]
+    fn who_answers_comes_before_whom_the_cluster_names_and_nonsense_is_not_taken() {
+        let texts = |all: &[&str]| all.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+        let known = texts(&["c1:7420", "c2:7420"]);
+        let nearest = |connected: Option<&str>| {
+            let connected = connected.map(|text| text.parse().unwrap());
+            nearest_first(&known, connected).map(|all| list(&all))
+        };
+        assert_eq!(nearest(Some("c2:7420")).as_deref(), Some("c2:7420,c1:7420"));
+        assert_eq!(nearest(Some("nat:1")).as_deref(), Some("nat:1,c1:7420,c2:7420"));
+        assert_eq!(nearest(None).as_deref(), Some("c1:7420,c2:7420"));
+        assert!(nearest_first(&[], Some("c1:7420".parse().unwrap())).is_none());
+        assert!(nearest_first(&texts(&["c1:7420", "c2"]), None).is_none());
+    }
+}

@@ -1,0 +1,247 @@
+//! `[machines]`: how workers back up machines that run on their host.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use tresor_worker::detached::Apart;
+use tresor_worker::live::hypervisor::Hypervisor;
+use tresor_worker::live::virsh::Virsh;
+use tresor_worker::live::{Bitmaps, FOLDERS, LiveConfig, hooks};
+
+use super::{Picker, Setting, Shown};
+
+/// The socket at which the guard service of a host starts a guard for each connection.
+const GUARD_SOCKET: &str = "/run/tresor-guard/socket";
+/// The same for processes that serve recovery points.
+const SERVE_SOCKET: &str = "/run/tresor-serve/socket";
+/// The libvirt of this host, and the sockets of its two kinds of daemon.
+const SYSTEM: &str = "qemu:///system";
+const SYSTEM_SOCKETS: [&str; 2] = ["/run/libvirt/libvirt-sock", "/run/libvirt/virtqemud-sock"];
+/// The longest that a freeze may take at all.
+const FREEZE_MAX_MAX: Duration = Duration::from_secs(600);
+const SCRATCH_FREE: u64 = 10;
+const JOB_MAX: Duration = Duration::from_secs(12 * 3600);
+/// The longest that a job may run at all: whoever waits for a migration waits for it.
+const JOB_MAX_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// What the file may say.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct MachinesTable {
+    /// libvirt's connection; default: a home uses that of its host, and a worker of a cluster none.
+    uri: Option<String>,
+    /// Where scratch files go; default: the folder that libvirt makes for each machine.
+    scratch: Option<PathBuf>,
+    /// What has to be free there, in percent of the disks.
+    scratch_free: Option<String>,
+    /// The longest job.
+    job_max: Option<String>,
+    /// The longest freeze.
+    freeze_max: Option<String>,
+    /// Where bitmaps are kept.
+    bitmaps: Option<String>,
+    /// The folder of the hooks.
+    hooks: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Machines {
+    uri: Setting<Option<String>>,
+    scratch: Setting<Option<PathBuf>>,
+    scratch_free: Setting<u64>,
+    job_max: Setting<Duration>,
+    freeze_max: Setting<Option<Duration>>,
+    bitmaps: Setting<Bitmaps>,
+    hooks: Setting<PathBuf>,
+}
+
+fn parse_percent(text: &str) -> Result<u64, String> {
+    let percent = text
+        .strip_suffix('%')
+        .and_then(|number| number.trim().parse::<u64>().ok());
+    percent
+        .filter(|percent| *percent <= 100)
+        .ok_or_else(|| format!("{text:?}: use 0% to 100%"))
+}
+
+fn parse_job_max(text: &str) -> Result<Duration, String> {
+    let parsed: jiff::SignedDuration = text
+        .parse()
+        .map_err(|_| format!("{text:?} is not a duration; write for instance \"12h\""))?;
+    match Duration::try_from(parsed) {
+        Ok(longest) if !longest.is_zero() && longest <= JOB_MAX_MAX => Ok(longest),
+        _ => Err(format!("{text:?}: use up to 168h")),
+    }
+}
+
+fn parse_freeze_max(text: &str) -> Result<Option<Duration>, String> {
+    let longest = parse_job_max(text).ok().filter(|longest| *longest <= FREEZE_MAX_MAX);
+    longest
+        .map(Some)
+        .ok_or_else(|| format!("{text:?}: use a duration up to 10m, for instance \"30s\""))
+}
+
+fn parse_bitmaps(text: &str) -> Result<Bitmaps, String> {
+    let known = Bitmaps::WORDS.iter().find(|(_, word)| *word == text);
+    known
+        .map(|(bitmaps, _)| *bitmaps)
+        .ok_or_else(|| format!("{text:?}: use auto, memory, images or off"))
+}
+
+/// Whether libvirt lets this user in without asking for a password.
+fn may_use_libvirt() -> bool {
+    let groups = std::fs::read_to_string("/etc/group").unwrap_or_default();
+    let libvirt = groups
+        .lines()
+        .find_map(|line| line.strip_prefix("libvirt:")?.split(':').nth(1)?.parse().ok());
+    let own = rustix::process::getgroups().unwrap_or_default();
+    rustix::process::geteuid().is_root() || own.iter().any(|group| Some(group.as_raw()) == libvirt)
+}
+
+impl MachinesTable {
+    pub(super) fn problems(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let free = self.scratch_free.as_deref().map(parse_percent);
+        let longest = self.job_max.as_deref().map(parse_job_max);
+        let free = free.and_then(Result::err).map(|why| ("machines.scratch_free", why));
+        let longest = longest.and_then(Result::err).map(|why| ("machines.job_max", why));
+        let freeze = self.freeze_max.as_deref().and_then(|text| parse_freeze_max(text).err());
+        let bitmaps = self.bitmaps.as_deref().and_then(|text| parse_bitmaps(text).err());
+        let (freeze, bitmaps) = (
+            freeze.map(|why| ("machines.freeze_max", why)),
+            bitmaps.map(|why| ("machines.bitmaps", why)),
+        );
+        [free, longest, freeze, bitmaps].into_iter().flatten()
+    }
+}
+
+impl Machines {
+    pub(super) fn pick(picker: &mut Picker<'_>, file: MachinesTable, home: &Path) -> Self {
+        let given = |text: &str| Ok(Some(text.to_owned()));
+        // What is wrong with the file's is among its problems already.
+        let free = file.scratch_free.as_deref().and_then(|text| parse_percent(text).ok());
+        let longest = file.job_max.as_deref().and_then(|text| parse_job_max(text).ok());
+        let freeze = file.freeze_max.as_deref().and_then(|text| parse_freeze_max(text).ok());
+        let bitmaps = file.bitmaps.as_deref().and_then(|text| parse_bitmaps(text).ok());
+        let folder = file.hooks.map(|path| home.join(path));
+        let folder = picker.pick_path(None, "TRESOR_MACHINES_HOOKS", folder);
+        Self {
+            uri: picker.pick(None, "TRESOR_MACHINES_URI", given, file.uri.map(Some), || None),
+            scratch: picker.pick_path(
+                None,
+                "TRESOR_MACHINES_SCRATCH",
+                file.scratch.map(|path| home.join(path)),
+            ),
+            scratch_free: picker.pick(None, "TRESOR_MACHINES_SCRATCH_FREE", parse_percent, free, || {
+                SCRATCH_FREE
+            }),
+            job_max: picker.pick(None, "TRESOR_MACHINES_JOB_MAX", parse_job_max, longest, || JOB_MAX),
+            freeze_max: picker.pick(None, "TRESOR_MACHINES_FREEZE_MAX", parse_freeze_max, freeze, || None),
+            bitmaps: picker.pick(None, "TRESOR_MACHINES_BITMAPS", parse_bitmaps, bitmaps, || {
+                Bitmaps::Auto
+            }),
+            hooks: Setting::new(folder.value.unwrap_or_else(|| hooks::FOLDER.into()), folder.origin),
+        }
+    }
+
+    pub(super) fn shown(&self) -> [Shown; 7] {
+        let path = |path: &PathBuf| path.display().to_string();
+        [
+            self.uri.shown("machines.uri", Clone::clone),
+            self.scratch
+                .shown("machines.scratch", |scratch| scratch.as_ref().map(path)),
+            self.scratch_free
+                .shown("machines.scratch_free", |percent| Some(format!("{percent}%"))),
+            self.job_max
+                .shown("machines.job_max", |longest| Some(format!("{} s", longest.as_secs()))),
+            self.freeze_max.shown("machines.freeze_max", |longest| {
+                longest.map(|longest| format!("{} s", longest.as_secs()))
+            }),
+            self.bitmaps.shown("machines.bitmaps", |bitmaps| {
+                let known = Bitmaps::WORDS.iter().find(|(known, _)| known == bitmaps);
+                known.map(|(_, word)| (*word).to_owned())
+            }),
+            self.hooks.shown("machines.hooks", |hooks| Some(path(hooks))),
+        ]
+    }
+
+    /// The same for a home, which finds the libvirt of its host by itself. Every command of a home asks libvirt, so it must not ask for a password.
+    pub fn of_home(&self) -> Self {
+        match SYSTEM_SOCKETS.iter().any(|socket| Path::new(socket).exists()) && may_use_libvirt() {
+            true => self.or_system(),
+            false => self.clone(),
+        }
+    }
+
+    /// The same with the libvirt of this host, unless the settings name a connection.
+    pub fn or_system(&self) -> Self {
+        let mut machines = self.clone();
+        machines.uri.value.get_or_insert_with(|| SYSTEM.to_owned());
+        machines
+    }
+
+    /// Where bitmaps are kept.
+    pub fn bitmaps(&self) -> Bitmaps {
+        self.bitmaps.value
+    }
+
+    /// libvirt on this host, unless its machines are not to be seen.
+    pub fn hypervisor(&self) -> Option<Virsh> {
+        let uri = self.uri.value.as_ref().filter(|uri| *uri != "off");
+        uri.map(Virsh::new)
+    }
+
+    /// The folder of the hooks.
+    pub fn hooks(&self) -> &Path {
+        &self.hooks.value
+    }
+
+    /// What a worker is told of the machines on its host.
+    pub fn live(&self, home: &Path) -> LiveConfig {
+        LiveConfig {
+            hypervisor: self.hypervisor().map(|virsh| Arc::new(virsh) as Arc<dyn Hypervisor>),
+            guards: Arc::new(apart(GUARD_SOCKET, "guard", home)),
+            folders: FOLDERS.into(),
+            scratch: self.scratch.value.clone(),
+            scratch_free: self.scratch_free.value,
+            job_max: self.job_max.value,
+            freeze_max: self.freeze_max.value,
+            bitmaps: self.bitmaps.value,
+        }
+    }
+}
+
+/// Where a worker gets processes that serve recovery points.
+pub fn servers(home: &Path) -> Apart {
+    apart(SERVE_SOCKET, "serve", home)
+}
+
+/// Processes that a service of this host starts, or this program by that verb of `tresor worker`.
+fn apart(socket: &str, verb: &str, home: &Path) -> Apart {
+    let words = ["worker", verb, "--home"].map(Into::into);
+    let command = std::env::current_exe().ok().map(|program| {
+        let program = std::iter::once(program.into_os_string());
+        program.chain(words).chain([home.as_os_str().to_owned()]).collect()
+    });
+    Apart {
+        socket: socket.into(),
+        command: command.unwrap_or_default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn room_is_a_part_of_the_disks_and_a_job_ends_within_a_week() {
+        for (text, percent) in [("10%", Some(10)), ("0 %", Some(0)), ("10", None), ("101%", None)] {
+            assert_eq!(parse_percent(text).ok(), percent, "{text}");
+        }
+        for (text, hours) in [("12h", Some(12)), ("168h", Some(168)), ("0s", None), ("169h", None)] {
+            let longest = hours.map(|hours| Duration::from_secs(hours * 3600));
+            assert_eq!(parse_job_max(text).ok(), longest, "{text}");
+        }
+    }
+}

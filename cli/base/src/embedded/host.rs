@@ -1,0 +1,457 @@
+//! Runs the node of a home in this process.
+
+use std::collections::BTreeSet;
+use std::mem::discriminant;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use tresor_coordinator::lead::timing::Timing;
+use tresor_coordinator::node::Handle;
+use tresor_coordinator::node::driver::Upkeep;
+use tresor_coordinator::process::embedded::UnderWay;
+use tresor_coordinator::process::{self, Embedding, Founding, ServeSettings, StartError, clock, embedded};
+use tresor_coordinator::rpc::agent::KeysHere;
+use tresor_proto::tls::inside::{Doorway, doorway};
+use tresor_proto::tls::local::{self, LocalError};
+use tresor_storage::keys::{KeyFile, Unlock};
+use tresor_vocabulary::ids::{JobId, VaultId};
+use tresor_worker::agent::{self, AgentConfig, AgentError, Channels, Client};
+use tresor_worker::home::host_name;
+use tresor_worker::home::lock::Lock;
+use tresor_worker::metrics::Metrics;
+
+use zeroize::Zeroizing;
+
+use super::node_handle::Access;
+use super::place::Place;
+use super::{failed, reserve_file};
+use crate::config::{Settings, StoreTables, servers};
+use crate::error::CliError;
+use crate::human;
+use crate::screen::Screen;
+use crate::signals::Interrupts;
+
+/// The address of the node's coordinator. Nothing listens there.
+const NOWHERE: &str = "localhost:1";
+/// How often to check whether jobs of other commands have ended.
+const LOOK: Duration = Duration::from_millis(50);
+/// How long a job that is ready may wait for the node's worker.
+const TURN: Duration = Duration::from_secs(2);
+/// How long to wait for catalogues without telling the person. A store nearby has them by then.
+const SILENT: Duration = Duration::from_secs(3);
+/// The longest wait for catalogues. Nobody asked for them, and the store may be away. The next command writes them.
+const CATALOGUES_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone)]
+pub struct Serving {
+    /// What the node starts by itself.
+    pub upkeep: Upkeep,
+    pub works: bool,
+    /// The address for metrics and health checks.
+    pub http: Option<String>,
+    pub item_metrics: bool,
+}
+
+impl Serving {
+    /// Settings of a node that runs for one command.
+    pub const fn once(works: bool) -> Self {
+        Self {
+            upkeep: Upkeep::Own,
+            works,
+            http: None,
+            item_metrics: false,
+        }
+    }
+}
+
+/// The node, while this process runs it.
+pub struct Host {
+    doorway: Doorway,
+    began: u64,
+    upkeep: Upkeep,
+    handle: Handle,
+    serving: JoinHandle<Result<(), StartError>>,
+    stop_serving: CancellationToken,
+    working: Option<JoinHandle<Result<(), AgentError>>>,
+    metrics: Arc<Metrics>,
+    stop_working: CancellationToken,
+    ballast: PathBuf,
+    /// The lock of the node. It is released when everything else has ended.
+    _lock: Lock,
+}
+
+struct KeyFiles(PathBuf);
+
+impl KeysHere for KeyFiles {
+    fn vault_key(&self, vault: VaultId) -> Option<Zeroizing<[u8; 32]>> {
+        let path = self.0.join(vault.to_string());
+        if !path.exists() {
+            return None;
+        }
+        match KeyFile::load(&path, Some(vault)).map(|file| file.unlock()) {
+            Ok(Unlock::File(key)) => Some(Zeroizing::new(*key.expose())),
+            Ok(_) => None,
+            Err(error) => {
+                tracing::warn!(%vault, %error, "cannot read the home's key file; using the key that the node has");
+                None
+            }
+        }
+    }
+}
+
+struct Inside {
+    doorway: Doorway,
+    worker: u64,
+}
+
+impl Channels for Inside {
+    fn channel(&self) -> Channel {
+        self.doorway.worker(self.worker)
+    }
+
+    // There is no other coordinator.
+    fn skip(&self) {}
+}
+
+/// Makes the node's coordinator, if there is none. Returns whether it did.
+pub async fn found(place: &Place) -> Result<bool, CliError> {
+    let folder = place.coordinator();
+    let wrong = |error| failed("could not open the node of this home", error);
+    if folder.is_made().map_err(wrong)? {
+        return Ok(false);
+    }
+    // Usually somebody interrupted the command before it wrote the identity. Then no other process knows of this node.
+    if let Some(aside) = folder.set_half_made_aside().map_err(wrong)? {
+        tracing::warn!(folder = %aside.display(), "moved the parts of an unfinished node aside");
+    }
+    place.settle_in()?;
+    let name = host_name();
+    let founding = Founding {
+        cluster: String::from("node"),
+        name,
+        address: String::from(NOWHERE),
+        wants_admin: false,
+    };
+    Box::pin(process::found(&folder, founding))
+        .await
+        .map_err(|error| failed("could not make the node of this home", error))?;
+    Ok(true)
+}
+
+impl Host {
+    /// Starts the coordinator and the worker. In a node for one command, this ends restores and verifies of earlier
+    /// processes, except those in `awaited` and what a process of its own still serves.
+    pub async fn start(
+        settings: &Settings,
+        place: &Place,
+        lock: Lock,
+        how: Serving,
+        awaited: &BTreeSet<JobId>,
+    ) -> Result<Self, CliError> {
+        let home = &settings.home.value;
+        // The log may lie on a full disk.
+        reserve_file::settle(&place.ballast());
+        let (doorway, inside) = doorway();
+        let local = match local::listen(&place.socket()) {
+            // Without a worker, other commands would wait for nothing. Without a socket, they wait until this command ends.
+            Ok(_) if !how.works => None,
+            Ok(local) => Some(local),
+            // A single command can do without the socket, but `tresor node start` cannot.
+            Err(error @ LocalError::TooLong { .. }) if how.upkeep == Upkeep::Own => {
+                tracing::warn!(%error, "other commands have to wait until this one has ended");
+                None
+            }
+            Err(error) => return Err(failed("could not serve the node of this home", error)),
+        };
+        let serve = ServeSettings {
+            listen: None,
+            http: how.http.clone(),
+            zone: jiff::tz::TimeZone::system().iana_name().unwrap_or("UTC").to_owned(),
+            item_metrics: how.item_metrics,
+            timing: Timing::default(),
+        };
+        let metrics = Arc::new(Metrics::default());
+        let numbers = Arc::clone(&metrics);
+        let embedding = Embedding {
+            local,
+            inside,
+            upkeep: how.upkeep,
+            keys: Arc::new(KeyFiles(home.join("keys"))),
+            numbers: how
+                .works
+                .then(|| Arc::new(move || numbers.text()) as Arc<dyn Fn() -> String + Send + Sync>),
+        };
+        let (stop_serving, stop_working) = (CancellationToken::new(), CancellationToken::new());
+        let (tell, told) = oneshot::channel();
+        let (folder, stop) = (place.coordinator(), stop_serving.clone());
+        let mut serving = tokio::spawn(async move {
+            let ready = move |_: &process::Bound, handle: &Handle| {
+                // The receiver is gone if the start was given up.
+                let _ = tell.send(handle.clone());
+            };
+            Box::pin(process::serve(&folder, serve, Some(embedding), ready, stop)).await
+        });
+        let handle = tokio::select! {
+            Ok(handle) = told => handle,
+            ended = &mut serving => return Err(ended_early(ended)),
+        };
+        // Not what is applied: a killed process may have left a job in the log that is applied in a moment.
+        let began = handle.logged();
+        let mut host = Self {
+            doorway,
+            began,
+            upkeep: how.upkeep,
+            handle,
+            serving,
+            stop_serving,
+            working: None,
+            metrics,
+            stop_working,
+            ballast: place.ballast(),
+            _lock: lock,
+        };
+        let user = rustix::process::geteuid().as_raw();
+        let wrong = |error| failed("could not check the clock of the node", error);
+        let wall = jiff::Timestamp::now().into();
+        let doubts = clock::look(&host.handle, wall).await.map_err(wrong)?;
+        if how.works || doubts.needs_worker() {
+            host.work(settings, place, awaited).await?;
+        }
+        clock::settle(&host.handle, doubts, wall, user).await.map_err(wrong)?;
+        if how.upkeep == Upkeep::All {
+            let (handle, stop) = (host.handle.clone(), host.stop_serving.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = clock::keep(&handle, user) => {}
+                    () = stop.cancelled() => {}
+                }
+            });
+        }
+        Ok(host)
+    }
+
+    pub(super) async fn work(
+        &mut self,
+        settings: &Settings,
+        place: &Place,
+        awaited: &BTreeSet<JobId>,
+    ) -> Result<(), CliError> {
+        if self.working.is_some() {
+            return Ok(());
+        }
+        let name = host_name();
+        let worker = embedded::enlist(&self.handle, &name)
+            .await
+            .map_err(|error| failed("could not start the node of this home", error))?;
+        if self.upkeep == Upkeep::Own {
+            // A machine may run from a point, though the command that started it has ended.
+            let served = tresor_worker::processes::left(&place.worker()).await;
+            let served = served.map_err(|error| failed("could not start the node of this home", error))?;
+            let ending = embedded::end_leftovers(&self.handle, &(awaited | &served)).await;
+            ending.map_err(|error| failed("could not start the node of this home", error))?;
+        }
+        let config = AgentConfig {
+            effort: settings.effort(),
+            metrics: Arc::clone(&self.metrics),
+            machines: Some(settings.machines.of_home().live(&settings.home.value)),
+            apart: Some(servers(&settings.home.value)),
+            ..AgentConfig::new(place.worker())
+        };
+        let channels = Inside {
+            doorway: self.doorway.clone(),
+            worker: worker.0,
+        };
+        let stores = Arc::new(StoreTables::new(settings.stores.clone(), &settings.home.value));
+        let running = agent::run(config, Client::new(channels), stores, self.stop_working.clone());
+        self.working = Some(tokio::spawn(running));
+        Ok(())
+    }
+
+    /// Where a vault lies as the node knows it: its main store first.
+    pub fn urls_of(&self, vault: VaultId) -> Vec<String> {
+        self.handle
+            .read(|state| state.urls_of(vault).map(str::to_owned).collect())
+    }
+
+    /// The number of the node's claim on a vault, if it has one.
+    pub fn claim_of(&self, vault: VaultId) -> Option<u64> {
+        embedded::claim_of(&self.handle, vault)
+    }
+
+    /// The job that claims a vault, if one waits or runs.
+    pub fn claiming(&self, vault: VaultId) -> Option<JobId> {
+        self.handle.read(|state| state.open_upkeep(vault, true))
+    }
+
+    /// Makes the worker claim a vault again, at its present `url`. Returns the job.
+    pub async fn claim_anew(&self, vault: VaultId, url: &str) -> Result<JobId, CliError> {
+        let user = rustix::process::geteuid().as_raw();
+        embedded::claim_anew(&self.handle, vault, url, user)
+            .await
+            .map_err(|error| failed("the node did not start to claim it", error))
+    }
+
+    pub fn access(&self) -> Access {
+        Access::Host {
+            doorway: self.doorway.clone(),
+            began: self.began,
+        }
+    }
+
+    pub async fn ended(&mut self) -> CliError {
+        ended_early((&mut self.serving).await)
+    }
+
+    /// Stops the coordinator and the worker. First waits for running jobs of other commands, unless `at_once`. This
+    /// process lends the keys of the vaults in `lent`.
+    pub async fn leave(mut self, screen: &Screen, at_once: bool, lent: &BTreeSet<VaultId>) -> Result<(), CliError> {
+        if let Some(working) = self.working.take() {
+            if !at_once {
+                let mut signals = Interrupts::listen()?;
+                tokio::select! {
+                    () = self.wait_for_guests(screen, lent) => {}
+                    _ = signals.next() => screen.note("stopping; the next command continues the jobs of other commands"),
+                }
+            }
+            self.stop_working.cancel();
+            match working.await {
+                Ok(result) => result.map_err(|error| failed("the worker of the node has failed", error))?,
+                Err(panic) => std::panic::resume_unwind(panic.into_panic()),
+            }
+        }
+        self.stop_serving.cancel();
+        match self.serving.await {
+            Ok(result) => result.map_err(|error| failed("the node has failed", error))?,
+            Err(panic) => std::panic::resume_unwind(panic.into_panic()),
+        }
+        // This command may have freed the space for it.
+        reserve_file::settle(&self.ballast);
+        Ok(())
+    }
+
+    /// Waits until the jobs of other commands are done, and tells the person so. For catalogues, which nobody asked for, it waits only a limited time.
+    async fn wait_for_guests(&self, screen: &Screen, lent: &BTreeSet<VaultId>) {
+        if let Err(error) = embedded::begin_catalogues(&self.handle, lent).await {
+            tracing::warn!(%error, "could not write the newest catalogues yet");
+        }
+        let began = Instant::now();
+        let (mut told, mut since) = (None, began);
+        let mut applied = self.handle.applied();
+        loop {
+            let under_way = embedded::jobs_under_way(&self.handle, lent);
+            if under_way.running > 0 {
+                since = Instant::now();
+            }
+            match waits_for(under_way, began.elapsed(), since.elapsed()) {
+                _ if self.serving.is_finished() => return,
+                WaitsFor::Nothing => return,
+                WaitsFor::Catalogues(count) if began.elapsed() >= CATALOGUES_MAX => {
+                    let what = human::many(count, "catalogue");
+                    screen.note(&format!(
+                        "could not write {what} yet; the next command that writes will try again"
+                    ));
+                    return;
+                }
+                what => {
+                    if let Some(text) = what.text()
+                        && told.replace(discriminant(&what)) != Some(discriminant(&what))
+                    {
+                        screen.note(&text);
+                    }
+                }
+            }
+            // A job ends with an entry in the log. The time limits end without one.
+            tokio::select! {
+                _ = applied.changed() => {}
+                () = tokio::time::sleep(LOOK) => {}
+            }
+        }
+    }
+}
+
+/// What a process that runs the node waits for after its own command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WaitsFor {
+    Nothing,
+    /// Jobs that may end at any moment.
+    Moment,
+    Guests(usize),
+    /// This number of catalogues, and no other job.
+    Catalogues(usize),
+}
+
+/// `waited` is the whole waiting time. `idle` is the last part of it in which nothing ran.
+fn waits_for(under_way: UnderWay, waited: Duration, idle: Duration) -> WaitsFor {
+    let UnderWay {
+        running,
+        due,
+        catalogues,
+    } = under_way;
+    let asked = (running + due).saturating_sub(catalogues);
+    // A job that our worker can do gets it within moments. If it still waits, our worker cannot do it.
+    if running == 0 && (due == 0 || idle > TURN) {
+        WaitsFor::Nothing
+    } else if asked > 0 {
+        WaitsFor::Guests(asked)
+    } else if waited < SILENT {
+        WaitsFor::Moment
+    } else {
+        WaitsFor::Catalogues(catalogues)
+    }
+}
+
+impl WaitsFor {
+    fn text(self) -> Option<String> {
+        let (what, of) = match self {
+            Self::Nothing | Self::Moment => return None,
+            Self::Guests(count) => (human::many(count, "job"), "of other commands on this home"),
+            Self::Catalogues(count) => (human::many(count, "catalogue"), "to be written"),
+        };
+        Some(format!(
+            "waiting for {what} {of}; with Ctrl-C the next command continues them"
+        ))
+    }
+}
+
+fn ended_early(ended: Result<Result<(), StartError>, tokio::task::JoinError>) -> CliError {
+    match ended {
+        Ok(Ok(())) => failed(
+            "the node has failed",
+            std::io::Error::other("its coordinator has ended"),
+        ),
+        Ok(Err(error)) => failed("the node has failed", error),
+        Err(panic) => std::panic::resume_unwind(panic.into_panic()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guests_are_waited_for_with_a_word_and_catalogues_alone_not_for_ever() {
+        let jobs = |running, due, catalogues| UnderWay {
+            running,
+            due,
+            catalogues,
+        };
+        let (moment, long) = (Duration::from_millis(10), Duration::from_secs(600));
+        assert_eq!(waits_for(jobs(0, 0, 0), moment, moment), WaitsFor::Nothing);
+        assert_eq!(waits_for(jobs(1, 1, 1), moment, moment), WaitsFor::Guests(1));
+        assert_eq!(waits_for(jobs(1, 0, 0), long, moment), WaitsFor::Guests(1));
+        // What no worker takes is for none of ours.
+        assert_eq!(waits_for(jobs(0, 1, 0), moment, moment), WaitsFor::Guests(1));
+        assert_eq!(waits_for(jobs(0, 1, 0), long, long), WaitsFor::Nothing);
+        assert_eq!(waits_for(jobs(1, 0, 1), moment, moment), WaitsFor::Moment);
+        assert_eq!(waits_for(jobs(1, 0, 1), long, moment), WaitsFor::Catalogues(1));
+        for told in [WaitsFor::Guests(2), WaitsFor::Catalogues(1)] {
+            assert!(told.text().is_some_and(|text| text.contains("Ctrl-C")));
+        }
+        assert!(WaitsFor::Moment.text().is_none());
+    }
+}

@@ -1,0 +1,142 @@
+//! The node's folder, and the lock that says which process runs the node.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tresor_coordinator::process::Folder;
+use tresor_vocabulary::durable;
+use tresor_worker::control::ControlError;
+use tresor_worker::home::claim::Identity;
+use tresor_worker::home::lock::{Holder, Lock};
+use tresor_worker::unfinished::Unfinished;
+
+use crate::error::CliError;
+use crate::human;
+
+/// The verb of a process that runs the node all the time.
+pub(super) const START: &str = "node start";
+
+/// Whether the holder of the lock is `tresor node start`, and not a command. `holder` is the text in the lock file.
+pub(super) fn serves_on(holder: &str) -> bool {
+    holder.contains(&format!("`tresor {START}`"))
+}
+
+#[derive(Debug, Clone)]
+pub struct Place {
+    root: PathBuf,
+}
+
+impl Place {
+    pub fn of(home: &Path) -> Self {
+        Self {
+            root: home.join("node"),
+        }
+    }
+
+    pub fn coordinator(&self) -> Folder {
+        Folder::new(self.root.join("coordinator"))
+    }
+
+    /// The folder of its worker.
+    pub fn worker(&self) -> PathBuf {
+        self.root.join("worker")
+    }
+
+    /// Disks that commands and the worker of this home have begun to restore in place. They share the list, because either may finish what the other has begun.
+    pub fn unfinished(&self) -> Unfinished {
+        Unfinished::of(&self.worker())
+    }
+
+    /// The worker's chunk indexes: one folder for each vault.
+    pub fn indexes(&self) -> PathBuf {
+        self.worker().join("index")
+    }
+
+    pub fn socket(&self) -> PathBuf {
+        self.root.join("socket")
+    }
+
+    pub(super) fn ballast(&self) -> PathBuf {
+        self.root.join("ballast")
+    }
+
+    /// Makes the node's folder. Only the owner may enter it.
+    pub(super) fn prepare(&self) -> Result<(), CliError> {
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.root);
+        made.map_err(CliError::file("make", &self.root))
+    }
+
+    /// Saves the node's place, to recognise a home that was moved or copied.
+    pub fn settle_in(&self) -> Result<(), CliError> {
+        let path = self.root.join("place");
+        // This must be durable before the rest of the node. Else the node would look like a copy.
+        let here = self.here().map_err(std::io::Error::other);
+        let written = here.and_then(|here| durable::replace(&path, here.as_bytes()));
+        written.map_err(CliError::file("write", &path))
+    }
+
+    /// The home in which the node was made, if it is another one than now.
+    pub fn made_elsewhere(&self) -> Result<Option<String>, CliError> {
+        let path = self.root.join("place");
+        let was = match std::fs::read_to_string(&path) {
+            Ok(was) => was,
+            // A copied home has this file. It is missing if the power failed while the node was made.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+            Err(source) => return Err(CliError::file("read", &path)(source)),
+        };
+        if was.is_empty() {
+            self.settle_in()?;
+            return Ok(None);
+        }
+        if was == self.here()? {
+            return Ok(None);
+        }
+        let node = Path::new(was.lines().nth(1).unwrap_or_default());
+        Ok(Some(node.parent().unwrap_or(node).display().to_string()))
+    }
+
+    /// Refuses a home that was copied with its node. Both nodes would write under the same claim, with the same numbers.
+    pub fn check(&self) -> Result<(), CliError> {
+        let Some(home) = self.made_elsewhere()? else {
+            return Ok(());
+        };
+        Err(CliError::usage_hint(
+            format!(
+                "this home was moved or copied: its node was made in {}",
+                human::plain(&home)
+            ),
+            "if you use this home only here, run `tresor node take-over`: it keeps the policies, and claims the vaults again",
+        ))
+    }
+
+    fn here(&self) -> Result<String, CliError> {
+        let identity = Identity::here(&self.root)?;
+        Ok(format!("{}\n{}\n", identity.machine, identity.folder.display()))
+    }
+
+    /// Here a `tresor node start` says that it waits for the lock.
+    fn wish(&self) -> PathBuf {
+        self.root.join("wanted")
+    }
+
+    /// Asks whoever runs the node to hand it over. Only those who run it for long look there.
+    pub(super) fn ask_for_it(&self) {
+        // Without the file it takes longer, and works all the same.
+        let _ = std::fs::File::create_new(self.wish());
+    }
+
+    /// Whether somebody has asked for the node since the last call.
+    pub(super) fn take_wish(&self) -> bool {
+        std::fs::remove_file(self.wish()).is_ok()
+    }
+
+    /// Takes the node's lock for a verb, without waiting.
+    ///
+    /// # Errors
+    /// [`ControlError::Busy`] with the holder, or another error by its cause.
+    pub fn take(&self, verb: &str) -> Result<Lock, ControlError> {
+        Lock::take(&self.root.join("lock"), &Holder::this(verb), Duration::ZERO)
+    }
+}

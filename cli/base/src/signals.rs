@@ -1,0 +1,80 @@
+//! Signals: the first one asks the job to stop cleanly, and the second one ends the process at once.
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::CliError;
+use crate::exit::Code;
+use crate::screen::Screen;
+
+/// Listens for SIGINT and SIGTERM while it lives. Otherwise both end the process as usual, because a waiting prompt leaves nothing to clean up.
+pub struct Signals {
+    task: JoinHandle<()>,
+}
+
+impl Drop for Signals {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Came {
+    /// SIGINT, from a person at the terminal.
+    Interrupt,
+    /// SIGTERM, from a program.
+    Terminate,
+}
+
+/// Receives both signals. After [`Self::listen`] they no longer end the process.
+pub struct Interrupts {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Interrupts {
+    pub fn listen() -> Result<Self, CliError> {
+        let open = |kind| signal(kind).map_err(CliError::file("listen for", "signals"));
+        Ok(Self {
+            interrupt: open(SignalKind::interrupt())?,
+            terminate: open(SignalKind::terminate())?,
+        })
+    }
+
+    /// Waits for the next signal. Cancel safe.
+    pub async fn next(&mut self) -> Came {
+        tokio::select! {
+            _ = self.interrupt.recv() => Came::Interrupt,
+            _ = self.terminate.recv() => Came::Terminate,
+        }
+    }
+}
+
+/// Starts to listen. The first signal cancels the token.
+pub fn listen(screen: &Screen, cancel: CancellationToken) -> Result<Signals, CliError> {
+    let signals = Interrupts::listen()?;
+    let screen = screen.clone();
+    Ok(Signals {
+        task: tokio::spawn(wait(signals, screen, cancel)),
+    })
+}
+
+/// Printed when a job in this process stops.
+pub const STOPPING: &str = "stopping; the next backup reuses what was stored (press Ctrl-C again to stop at once)";
+
+async fn wait(mut signals: Interrupts, screen: Screen, cancel: CancellationToken) {
+    signals.next().await;
+    screen.note("stopping (press Ctrl-C again to stop at once)");
+    cancel.cancel();
+    end_at_next(signals).await;
+}
+
+pub async fn end_at_next(mut signals: Interrupts) {
+    signals.next().await;
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "asked for twice: whatever hangs in an orderly end is not waited for"
+    )]
+    std::process::exit(i32::from(Code::Interrupted.number()));
+}

@@ -1,0 +1,336 @@
+//! Opens vaults without the home's key files: by what the command line names, a passphrase file, or a person at the terminal.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use icu_normalizer::{ComposingNormalizerBorrowed, DecomposingNormalizerBorrowed};
+use tresor_storage::keys::{KeyError, KeyFile, RecoveryKit, Unlock};
+use tresor_storage::text;
+use tresor_vocabulary::ids::VaultId;
+use tresor_worker::home::UnlockSource;
+use zeroize::Zeroizing;
+
+use crate::args::GlobalArgs;
+use crate::config::{Origin, Settings, read_bytes};
+use crate::error::CliError;
+use crate::screen::Screen;
+
+/// Finds secrets in the places that the caller named.
+#[derive(Clone)]
+pub struct Secrets {
+    key_file: Option<PathBuf>,
+    recovery_kit: Option<PathBuf>,
+    /// Whether an option of this command names the secret. Then nothing else is tried.
+    passphrase_file: Option<(PathBuf, bool)>,
+    can_ask: bool,
+    /// What a person typed last. Several steps of a command open the same vault.
+    typed: Arc<Mutex<Option<Typed>>>,
+    screen: Screen,
+}
+
+struct Typed {
+    vault: String,
+    passphrase: Zeroizing<String>,
+}
+
+impl Secrets {
+    pub fn new(args: &GlobalArgs, settings: &Settings, screen: &Screen) -> Self {
+        let named = matches!(settings.passphrase_file.origin, Origin::Option(_));
+        Self {
+            key_file: args.key_file.clone(),
+            recovery_kit: args.recovery_kit.clone(),
+            passphrase_file: settings.passphrase_file.value.clone().map(|path| (path, named)),
+            can_ask: screen.can_ask(),
+            typed: Arc::default(),
+            screen: screen.clone(),
+        }
+    }
+
+    /// A passphrase for a new slot, from `file` or typed twice. `option` is the name of the option for such a file.
+    pub fn new_passphrase(&self, file: Option<&Path>, what: &str, option: &str) -> Result<Zeroizing<String>, CliError> {
+        if let Some(path) = file {
+            let passphrase = Readings::load(path)?.to_make;
+            if passphrase.trim() != passphrase.as_str() {
+                self.screen.say(&format!(
+                    "warning: the passphrase in {} begins or ends with a blank, which you also have to type",
+                    path.display()
+                ));
+            }
+            if let Some(odd) = text::look_alike(passphrase.trim()) {
+                self.screen.say(&format!(
+                    "warning: the passphrase in {} contains {odd}, which looks like another character or like nothing, but you have to type it",
+                    path.display()
+                ));
+            }
+            return Ok(passphrase);
+        }
+        if !self.can_ask {
+            return Err(CliError::usage_hint(
+                format!("no passphrase for {what}, and no terminal to ask for it"),
+                format!("write the passphrase into the first line of a file, and use {option} FILE"),
+            ));
+        }
+        let first = ask(&format!("New passphrase for {what}: "))?;
+        if *ask("Repeat it: ")? != *first {
+            return Err(CliError::usage("the two passphrases differ"));
+        }
+        Ok(first)
+    }
+
+    pub fn without_asking(&self) -> Self {
+        Self {
+            can_ask: false,
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn is_explicit(&self) -> bool {
+        self.key_file.is_some() || self.recovery_kit.is_some() || matches!(self.passphrase_file, Some((_, true)))
+    }
+
+    /// Whether the command can open vaults without asking somebody.
+    pub fn is_at_hand(&self) -> bool {
+        self.is_explicit() || self.passphrase_file.is_some()
+    }
+
+    pub fn key_file(&self) -> Option<&Path> {
+        self.key_file.as_deref()
+    }
+
+    pub fn files(&self) -> Vec<PathBuf> {
+        let passphrase = self.passphrase_file.as_ref().map(|(path, _)| path);
+        let files = [self.key_file.as_ref(), self.recovery_kit.as_ref(), passphrase];
+        files.into_iter().flatten().cloned().collect()
+    }
+
+    pub fn passphrase_file(&self) -> Option<&Path> {
+        self.passphrase_file.as_ref().map(|(path, _)| path.as_path())
+    }
+}
+
+fn ask(prompt: &str) -> Result<Zeroizing<String>, KeyError> {
+    let asked = rpassword::prompt_password(prompt).map(Zeroizing::new);
+    asked.map_err(|source| KeyError::Io("ask on", String::from("the terminal"), source))
+}
+
+/// Adds the other spellings of each text. An accent is a part of its letter, or a character of its own behind the letter.
+/// Keyboards, editors and web pages differ in this, and nobody sees it.
+fn with_spellings(mut texts: Vec<Zeroizing<String>>) -> Vec<Zeroizing<String>> {
+    let (composed, decomposed) = (
+        ComposingNormalizerBorrowed::new_nfc(),
+        DecomposingNormalizerBorrowed::new_nfd(),
+    );
+    for text in texts.clone() {
+        // A text that grows leaves copies in memory, so it has room for everything from the start.
+        let [mut one, mut other] = [(); 2].map(|()| Zeroizing::new(String::with_capacity(text.len() * 3)));
+        one.extend(composed.normalize_iter(text.chars()));
+        other.extend(decomposed.normalize_iter(text.chars()));
+        for spelling in [one, other] {
+            if !texts.contains(&spelling) {
+                texts.push(spelling);
+            }
+        }
+    }
+    texts
+}
+
+/// The passphrase in the first line of a file.
+///
+/// Editors add characters that nobody sees: a mark of the encoding, a blank, another line ending. So a file that an editor has
+/// saved again still opens its vaults. The same is true for a file whose invisible characters once became a part of the passphrase.
+struct Readings {
+    /// The first line as people see it, with its blanks. New slots use this form.
+    to_make: Zeroizing<String>,
+    /// The forms to try, in this order: the exact bytes, the text as people see it, the text without blanks around it, and
+    /// other spellings of these.
+    to_open: Vec<Zeroizing<String>>,
+}
+
+impl Readings {
+    fn load(path: &Path) -> Result<Self, KeyError> {
+        Self::of(&read(path)?).map_err(|why| KeyError::File(path.display().to_string(), why.to_owned()))
+    }
+
+    fn of(bytes: &[u8]) -> Result<Self, &'static str> {
+        let decoded = text::decode(bytes);
+        let seen = decoded.split(['\n', '\r']).next().unwrap_or_default();
+        let as_it_is = std::str::from_utf8(bytes).ok().map(|text| {
+            let line = text.split('\n').next().unwrap_or_default();
+            line.strip_suffix('\r').unwrap_or(line)
+        });
+        // Refuse bytes in an unknown encoding. A guess could make a vault that nobody can open.
+        if as_it_is.is_none() && seen.contains(char::REPLACEMENT_CHARACTER) {
+            return Err("its first line is neither UTF-8 nor UTF-16: save it as UTF-8");
+        }
+        let mut to_open: Vec<Zeroizing<String>> = Vec::new();
+        for reading in as_it_is.into_iter().chain([seen, seen.trim()]) {
+            if !reading.is_empty() && to_open.iter().all(|known| known.as_str() != reading) {
+                to_open.push(Zeroizing::new(reading.to_owned()));
+            }
+        }
+        if to_open.is_empty() {
+            return Err("its first line is empty");
+        }
+        Ok(Self {
+            to_make: Zeroizing::new(seen.to_owned()),
+            to_open: with_spellings(to_open),
+        })
+    }
+}
+
+fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyError> {
+    let shown = path.display().to_string();
+    read_bytes(path).map_err(|error| match error {
+        CliError::File(_, _, source) if matches!(source.kind(), ErrorKind::IsADirectory | ErrorKind::InvalidData) => {
+            KeyError::File(shown, source.to_string())
+        }
+        CliError::File(doing, _, source) => KeyError::Io(doing, shown, source),
+        other => KeyError::File(shown, other.chain()),
+    })
+}
+
+impl UnlockSource for Secrets {
+    fn explicit(&self, vault: VaultId) -> Result<Vec<Unlock>, KeyError> {
+        if let Some(path) = &self.key_file {
+            return Ok(vec![KeyFile::load(path, Some(vault))?.unlock()]);
+        }
+        if let Some(path) = &self.recovery_kit {
+            let kit = RecoveryKit::from_text(&text::decode(&read(path)?)).map_err(|error| match error {
+                KeyError::File(what, why) => KeyError::File(format!("{what} {}", path.display()), why),
+                error => error,
+            })?;
+            if kit.vault != vault {
+                let why = format!("it belongs to vault {}, but this is vault {vault}", kit.vault);
+                return Err(KeyError::Wrong(
+                    format!("recovery kit {} ({why})", path.display()),
+                    vault.to_string(),
+                ));
+            }
+            return Ok(vec![kit.unlock()]);
+        }
+        match &self.passphrase_file {
+            Some((path, true)) => Ok(Readings::load(path)?
+                .to_open
+                .into_iter()
+                .map(Unlock::Passphrase)
+                .collect()),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    fn passphrase(&self, vault: &str) -> Result<Vec<Zeroizing<String>>, KeyError> {
+        match &self.passphrase_file {
+            Some((path, _)) => Ok(Readings::load(path)?.to_open),
+            None if self.can_ask => {
+                // The text is replaced in one step.
+                let mut last = self.typed.lock().unwrap_or_else(PoisonError::into_inner);
+                let passphrase = match &*last {
+                    Some(typed) if typed.vault == vault => typed.passphrase.clone(),
+                    _ => ask(&format!("Passphrase of vault {vault}: "))?,
+                };
+                *last = Some(Typed {
+                    vault: vault.to_owned(),
+                    passphrase: passphrase.clone(),
+                });
+                Ok(with_spellings(vec![passphrase]))
+            }
+            None => Ok(Vec::new()),
+        }
+    }
+
+    fn origin(&self) -> Option<String> {
+        if let Some(path) = &self.key_file {
+            return Some(format!("key file {}", path.display()));
+        }
+        if let Some(path) = &self.recovery_kit {
+            return Some(format!("recovery kit {}", path.display()));
+        }
+        let (path, _) = self.passphrase_file.as_ref()?;
+        let odd = Readings::load(path).ok();
+        let odd = odd.and_then(|readings| text::look_alike(&readings.to_make));
+        let odd = odd.map_or_else(String::new, |odd| format!(", which contains {odd},"));
+        Some(format!("the passphrase in {}{odd}", path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+    use super::*;
+    use tresor_vocabulary::failure::Kind;
+
+    fn readings(bytes: &[u8]) -> Option<(String, Vec<String>)> {
+        let Readings { to_make, to_open } = Readings::of(bytes).ok()?;
+        Some((
+            to_make.to_string(),
+            to_open.iter().map(|text| text.to_string()).collect(),
+        ))
+    }
+
+    #[test]
+    fn a_passphrase_is_the_first_line_and_nothing_of_it_is_trimmed_before_that_was_tried() {
+        for (bytes, to_make, to_open) in [
+            (&b"x"[..], "x", &["x"][..]),
+            (b"x\r\nrest", "x", &["x"]),
+            (b" two words \nrest", " two words ", &[" two words ", "two words"]),
+            (b"x\ry", "x", &["x\ry", "x"]),
+            (b"\xef\xbb\xbfx\r\n", "x", &["\u{feff}x", "x"]),
+            (b"\xff\xfex\0 \0\r\0\n\0", "x ", &["x ", "x"]),
+            (b"x\0\n\0", "x", &["x\0", "x"]),
+            (
+                "schl\u{fc}ssel\n".as_bytes(),
+                "schl\u{fc}ssel",
+                &["schl\u{fc}ssel", "schlu\u{308}ssel"],
+            ),
+            (
+                "schlu\u{308}ssel\n".as_bytes(),
+                "schlu\u{308}ssel",
+                &["schlu\u{308}ssel", "schl\u{fc}ssel"],
+            ),
+        ] {
+            let (made, opened) = readings(bytes).unwrap();
+            let opened: Vec<&str> = opened.iter().map(String::as_str).collect();
+            assert_eq!((made.as_str(), &opened[..]), (to_make, to_open), "{bytes:x?}");
+        }
+        for bytes in [&b"\nx"[..], b"", b"\r\nx", b"schl\xfcssel\n"] {
+            assert_eq!(readings(bytes), None, "{bytes:x?}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_file_and_what_nobody_sees_in_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("word");
+        std::fs::write(&path, "correct\u{a0}horse\n").unwrap();
+        let passphrase = Secrets {
+            key_file: None,
+            recovery_kit: None,
+            passphrase_file: Some((path.clone(), true)),
+            can_ask: false,
+            typed: Arc::default(),
+            screen: Screen::new(true, false),
+        };
+        let origin = format!("the passphrase in {}, which contains U+00A0,", path.display());
+        assert_eq!(passphrase.origin(), Some(origin));
+
+        let kit = Secrets {
+            recovery_kit: Some(path.clone()),
+            ..passphrase
+        };
+        let error = kit.explicit(VaultId([1; 16])).err().unwrap().to_string();
+        assert!(
+            error.starts_with(&format!("recovery kit {}: ", path.display())),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn a_file_that_is_none_is_no_store_that_does_not_answer() {
+        let folder = tempfile::tempdir().unwrap();
+        for path in [folder.path(), Path::new("/dev/zero")] {
+            let error = Readings::load(path).err().unwrap();
+            assert_eq!(error.kind(), Kind::Denied, "{error}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Chooses the host if the person named none: this one, if a worker runs on it.
+
+use std::path::{Path, PathBuf};
+
+use tresor_proto::v1::ListWorkersRequest;
+use tresor_worker::home::host_name;
+
+use super::disks::NamedDisk;
+use super::places::{Placed, check_absolute};
+use crate::cluster::Cluster;
+use crate::error::{CliError, Doing as _};
+
+/// The worker that runs on this host.
+pub(crate) async fn this_host(cluster: &Cluster) -> Result<String, CliError> {
+    let workers = cluster
+        .workers(ListWorkersRequest::default(), None)
+        .await
+        .doing(|| String::from("could not list the hosts with workers"))?;
+    // The only worker of a home's node runs on this machine, even if the machine has another name now.
+    if cluster.is_of_home()
+        && let [worker] = &workers.rows[..]
+    {
+        return Ok(worker.name.clone());
+    }
+    let host = host_name();
+    if let Some(worker) = workers.rows.into_iter().find(|worker| worker.host == host) {
+        return Ok(worker.name);
+    }
+    Err(CliError::usage_hint(
+        format!("no worker of the cluster runs on this host ({host})"),
+        "name the host with HOST:PATH or --worker HOST; `tresor worker list` shows the hosts",
+    ))
+}
+
+/// The host of these disks and their paths on it.
+pub async fn settle_disks(
+    cluster: &Cluster,
+    placed: Placed<Vec<NamedDisk>>,
+) -> Result<(String, Vec<NamedDisk>), CliError> {
+    let mut disks = placed.there;
+    if let Some(host) = placed.host {
+        for disk in &disks {
+            check_absolute(&disk.path)?;
+        }
+        return Ok((host, disks));
+    }
+    let host = this_host(cluster).await?;
+    for disk in &mut disks {
+        disk.path = here(&disk.path);
+    }
+    Ok((host, disks))
+}
+
+/// The host of a path and the path on it.
+pub(crate) async fn settle_path(cluster: &Cluster, placed: Placed<String>) -> Result<(String, PathBuf), CliError> {
+    let path = PathBuf::from(placed.there);
+    match placed.host {
+        Some(host) => {
+            check_absolute(&path)?;
+            Ok((host, path))
+        }
+        None => Ok((this_host(cluster).await?, here(&path))),
+    }
+}
+
+/// A path of this host as the worker needs it, which runs in another folder.
+fn here(path: &Path) -> PathBuf {
+    if path.to_string_lossy().contains("://") {
+        return path.to_owned();
+    }
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}

@@ -1,0 +1,440 @@
+//! Waits for a job. Shows its progress, connects again if the connection breaks, and asks what to do with the job if somebody interrupts.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use tokio::time::{Instant, sleep, sleep_until};
+use tresor_proto::v1::{Attempt, Job};
+use tresor_vocabulary::counts::Counts;
+use tresor_vocabulary::failure::Kind;
+
+use super::shown::about;
+use crate::app::App;
+use crate::cluster::{Cluster, ClusterError, HomeNode as _};
+use crate::confirm::ask;
+use crate::error::CliError;
+use crate::human;
+use crate::restore::at_once::options;
+use crate::screen::Watch;
+use crate::signals::{Came, Interrupts, STOPPING, end_at_next};
+
+/// Pause before the program asks for a broken stream again. A server that stops ends all its streams at once.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a job may wait for a worker before the person reads about it.
+pub const UNBEGUN: Duration = Duration::from_secs(10);
+
+/// The stage of a job whose process outlives this one. A machine may run on it.
+pub(super) const SERVING: &str = "serving";
+
+/// What happens to a job if the command stops waiting for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wish {
+    Cancel,
+    Leave,
+    Wait,
+}
+
+/// Why the program stopped reading a stream.
+enum Left {
+    /// The stream ended, and perhaps the job.
+    Ended,
+    Signal(Came),
+    /// No worker has started the job for some time.
+    Unbegun,
+}
+
+/// Waits until a job has ended, successfully or not.
+///
+/// # Errors
+/// [`CliError::Interrupted`] if a signal ends the waiting, and the cluster's errors.
+pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, CliError> {
+    let mut signals = Interrupts::listen()?;
+    app.awaits(job.id);
+    let item = Some(job.item.as_str()).filter(|item| !item.is_empty());
+    let name = about(&job.kind, item, &job.vault);
+    let mut bar = app.screen.follow(&name);
+    if let Some(text) = joined_text(&job, app.now) {
+        app.screen.note(&text);
+    }
+    // The person need not read more about failures of earlier processes.
+    let known = job.attempts.len();
+    let gives_up = |job: &Job| nobody_tries_again(app, job, known);
+    let (mut told, mut is_told) = (known, false);
+    let mut silent_until = Some(Instant::now() + UNBEGUN);
+    while !has_ended(&job) {
+        job = give_up(app, cluster, job, known).await?;
+        if has_ended(&job) {
+            return Ok(job);
+        }
+        let heard = |job: &Job| {
+            if let Some(text) = put_off_text(job, told).filter(|_| !gives_up(job)) {
+                told = job.attempts.len();
+                app.screen.note(&text);
+            }
+            if let (Some(text), false) = (options(job), is_told) {
+                is_told = true;
+                app.screen.say(&text);
+            }
+        };
+        let came = match follow(cluster, &bar, &mut job, &mut signals, silent_until, &gives_up, heard).await? {
+            Left::Ended if has_ended(&job) || gives_up(&job) => continue,
+            Left::Ended => {
+                sleep(PAUSE).await;
+                continue;
+            }
+            Left::Unbegun => {
+                silent_until = None;
+                app.screen.note(&unbegun_text(job.id));
+                continue;
+            }
+            Left::Signal(came) => came,
+        };
+        // Draw nothing while the person reads and types.
+        drop(bar);
+        match wish(app, &job, came, &mut signals).await? {
+            Wish::Wait => bar = app.screen.follow(&name),
+            Wish::Leave => {
+                let id = job.id;
+                app.screen.say(&format!(
+                    "job {id} goes on; `tresor job watch {id}` waits for it, and `tresor job cancel {id}` ends it"
+                ));
+                return Err(CliError::Interrupted);
+            }
+            Wish::Cancel => {
+                if app.is_node() {
+                    app.screen.note(STOPPING);
+                    tokio::spawn(end_at_next(signals));
+                }
+                cluster.cancel_job(job.id).await?;
+                if !app.is_node() {
+                    app.screen.say(&format!("job {} is being cancelled", job.id));
+                }
+                return Err(CliError::Interrupted);
+            }
+        }
+    }
+    // The node of one command fails a backup at its first attempt, so that its item counts as failing.
+    let may_pass = job
+        .attempts
+        .last()
+        .is_some_and(|last| !["invalid", "cancelled"].contains(&last.kind.as_str()));
+    if app.is_node_brief() && job.kind == "backup" && job.state == "failed" && job.attempts.len() > known && may_pass {
+        note_given_up(app, &job);
+    }
+    Ok(job)
+}
+
+fn note_given_up(app: &App, job: &Job) {
+    app.screen.note(&format!(
+        "job {} is not tried again, because `tresor node start` does not run",
+        job.id
+    ));
+}
+
+/// Tells the person that a job still waits for a worker.
+pub fn unbegun_text(id: u64) -> String {
+    format!("no worker has begun job {id} yet; `tresor explain job {id}` says why")
+}
+
+/// Whether an attempt failed and another one will follow. If an attempt was lost with the process that ran the node,
+/// the next one starts within seconds.
+pub fn is_put_off(job: &Job) -> bool {
+    let failed = |last: &Attempt| !last.failure.is_empty() && last.kind != "lost";
+    job.state == "queued" && job.attempts.last().is_some_and(failed)
+}
+
+/// Tells the person that an attempt failed, why, and when the next one starts. None if only the first `told` attempts have failed.
+pub fn put_off_text(job: &Job, told: usize) -> Option<String> {
+    let last = job.attempts.last().filter(|last| !last.failure.is_empty())?;
+    if job.state != "queued" || job.attempts.len() <= told {
+        return None;
+    }
+    let hint = if last.hint.is_empty() {
+        String::new()
+    } else {
+        format!(" (hint: {})", human::plain(&last.hint))
+    };
+    Some(format!(
+        "attempt {} failed on {}: {}{hint}; the next one begins at {}, unless you run `tresor job cancel {}`",
+        last.number,
+        human::plain(&last.worker),
+        human::plain(&last.failure),
+        human::in_zone(&job.not_before, &job.zone),
+        job.id
+    ))
+}
+
+/// Tells a person who joins a job that its next attempt begins later, and why. None if it is due.
+fn joined_text(job: &Job, now: Timestamp) -> Option<String> {
+    let not_before: Timestamp = job.not_before.parse().ok()?;
+    put_off_text(job, 0).filter(|_| not_before > now)
+}
+
+/// Whether an attempt after the first `known` ones has failed, and nobody tries the job again after the commands of this home have ended.
+fn nobody_tries_again(app: &App, job: &Job, known: usize) -> bool {
+    app.is_node_brief() && job.attempts.len() > known && is_put_off(job)
+}
+
+/// Ends a job if nobody would try it again, because the person must hear of the failure now. The command shows it as failed, with the attempt's reason.
+pub async fn give_up(app: &App, cluster: &Cluster, mut job: Job, known: usize) -> Result<Job, CliError> {
+    if !nobody_tries_again(app, &job, known) {
+        return Ok(job);
+    }
+    // Another process may run the node since the last look.
+    if let Some(seat) = app.seat() {
+        seat.look_again().await?;
+    }
+    if !nobody_tries_again(app, &job, known) {
+        return Ok(job);
+    }
+    // Another command that waits for the job may have ended it already.
+    cluster.end_job(job.id).await?;
+    note_given_up(app, &job);
+    job.state = String::from("failed");
+    Ok(job)
+}
+
+/// Whether a job ends with this process, because the worker in this process does it.
+pub fn ends_with_command(app: &App, job: &Job) -> bool {
+    app.is_node() && job.stage != SERVING
+}
+
+/// Reads one stream of a job to its end.
+async fn follow(
+    cluster: &Cluster,
+    bar: &Watch,
+    job: &mut Job,
+    signals: &mut Interrupts,
+    silent_until: Option<Instant>,
+    gives_up: &impl Fn(&Job) -> bool,
+    mut heard: impl FnMut(&Job),
+) -> Result<Left, CliError> {
+    show(bar, job);
+    let opening = cluster.watch_job(job.id);
+    let mut stream = tokio::select! {
+        stream = opening => stream?,
+        came = signals.next() => return Ok(Left::Signal(came)),
+    };
+    loop {
+        let unbegun = silent_until.filter(|_| job.state == "queued" && job.attempts.is_empty());
+        let message = tokio::select! {
+            message = stream.message() => message,
+            came = signals.next() => return Ok(Left::Signal(came)),
+            () = sleep_until(unbegun.unwrap_or_else(Instant::now)), if unbegun.is_some() => return Ok(Left::Unbegun),
+        };
+        match message {
+            Ok(Some(now)) => {
+                *job = now;
+                show(bar, job);
+                heard(job);
+                if has_ended(job) || gives_up(job) {
+                    return Ok(Left::Ended);
+                }
+            }
+            Ok(None) => return Ok(Left::Ended),
+            Err(status) => {
+                // Ask again if the connection broke.
+                cluster.judge(&status)?;
+                return Ok(Left::Ended);
+            }
+        }
+    }
+}
+
+fn show(bar: &Watch, job: &Job) {
+    let worker = if job.worker.is_empty() {
+        String::new()
+    } else {
+        format!(" on {}", job.worker)
+    };
+    let stage = if job.stage.is_empty() { &job.state } else { &job.stage };
+    bar.heard(&format!("{stage}{worker}"), job.bytes_done, job.bytes_total);
+}
+
+/// Asks the person at the terminal what to do. Without a terminal, or if a program ends this one, the job goes on. After a second signal it goes on, too.
+async fn wish(app: &App, job: &Job, came: Came, signals: &mut Interrupts) -> Result<Wish, CliError> {
+    if ends_with_command(app, job) {
+        return Ok(Wish::Cancel);
+    }
+    if came == Came::Terminate || !app.screen.can_ask() {
+        return Ok(Wish::Leave);
+    }
+    let prompt = format!(
+        "\nCancel job {}? y: cancel it; n: let it run; w: continue waiting [n] ",
+        job.id
+    );
+    // This is a thread of its own, because the runtime would wait for it at the end of the process, even without an answer.
+    let (send, answer) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || {
+        // After a second signal nobody receives it.
+        let _ = send.send(ask(&prompt));
+    });
+    tokio::select! {
+        line = answer => match line {
+            Ok(line) => Ok(read_wish(&line?)),
+            Err(_) => Ok(Wish::Leave),
+        },
+        _ = signals.next() => Ok(Wish::Leave),
+    }
+}
+
+fn read_wish(line: &str) -> Wish {
+    match line.to_ascii_lowercase().as_str() {
+        "y" | "yes" => Wish::Cancel,
+        "w" | "wait" => Wish::Wait,
+        _ => Wish::Leave,
+    }
+}
+
+pub fn has_ended(job: &Job) -> bool {
+    matches!(job.state.as_str(), "done" | "failed" | "cancelled")
+}
+
+/// Returns a job that is done. Any other end is an error with the kind of the last attempt.
+pub fn done(job: Job) -> Result<Job, ClusterError> {
+    let last = job.attempts.last();
+    match job.state.as_str() {
+        "done" => Ok(job),
+        "cancelled" => Err(ClusterError::JobCancelled {
+            job: job.id,
+            why: job.why,
+        }),
+        _ => {
+            let said = last.filter(|attempt| !attempt.failure.is_empty());
+            let report = job.report.as_ref();
+            let counts = Counts::from(report.and_then(|report| report.counts).unwrap_or_default());
+            Err(ClusterError::JobFailed {
+                job: job.id,
+                why: match said {
+                    Some(attempt) => format!("{} (on {})", attempt.failure, attempt.worker),
+                    None => job.why.clone(),
+                },
+                // A job that failed without an attempt could never succeed.
+                kind: said.map_or(Kind::Invalid, |attempt| {
+                    Kind::of(&attempt.kind).unwrap_or(Kind::Unsupported)
+                }),
+                hint: said.map(|attempt| attempt.hint.clone()).unwrap_or_default(),
+                of_machine: report.is_some_and(|report| report.of_machine),
+                requests: Box::new(counts.requests),
+            })
+        }
+    }
+}
+
+pub async fn wait_done(app: &App, cluster: &Cluster, job: Job) -> Result<Job, CliError> {
+    Ok(done(Box::pin(wait(app, cluster, job)).await?)?)
+}
+
+/// As [`wait_done`], for a job that this command has just caused. Its first attempt may have begun already, and is not one of an earlier process.
+pub async fn wait_new(app: &App, cluster: &Cluster, id: u64) -> Result<Job, CliError> {
+    let mut job = cluster.get_job(id).await?;
+    if !has_ended(&job) {
+        job.attempts.clear();
+    }
+    Box::pin(wait_done(app, cluster, job)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::running_job as running;
+    use tresor_proto::v1::{Counts, Report};
+
+    #[test]
+    fn an_unclear_answer_leaves_the_job_running() {
+        for (line, wish) in [
+            ("y", Wish::Cancel),
+            ("Yes", Wish::Cancel),
+            ("w", Wish::Wait),
+            ("n", Wish::Leave),
+            ("", Wish::Leave),
+            ("what?", Wish::Leave),
+        ] {
+            assert_eq!(read_wish(line), wish, "{line:?}");
+        }
+    }
+
+    #[test]
+    fn who_waits_hears_of_each_failed_attempt_once() {
+        let mut job = Job {
+            state: String::from("queued"),
+            not_before: String::from("2026-03-10T12:01:00Z"),
+            zone: String::from("Europe/Berlin"),
+            ..running()
+        };
+        let count = job.attempts.len();
+        job.attempts[count - 1].failure = String::from("the store at s3://b does not answer");
+        let text = put_off_text(&job, count - 1).expect("it is news");
+        assert!(
+            text.contains("s3://b") && text.contains("T13:01:00+01:00") && text.contains("job cancel 812"),
+            "{text}"
+        );
+        assert_eq!(put_off_text(&job, count), None);
+        // Who joins the job hears of the last attempt, too, unless the next one is due.
+        let joins = |now: &str| joined_text(&job, now.parse().expect("a time"));
+        assert_eq!(joins("2026-03-10T12:00:30Z"), Some(text));
+        assert_eq!(joins("2026-03-10T12:01:00Z"), None);
+        job.state = String::from("running");
+        assert_eq!(put_off_text(&job, 0), None);
+    }
+
+    #[test]
+    fn a_failed_job_is_an_error_of_the_kind_of_its_last_attempt() {
+        let mut job = Job {
+            state: String::from("failed"),
+            ..running()
+        };
+        job.attempts[1] = tresor_proto::v1::Attempt {
+            failure: String::from("no space in s3://b"),
+            kind: String::from("full"),
+            ..job.attempts[1].clone()
+        };
+        let error = done(job).expect_err("it failed");
+        assert_eq!(error.to_string(), "job 812 failed: no space in s3://b (on kvm-2)");
+        assert_eq!(error.failure().code().number(), 8);
+    }
+
+    #[test]
+    fn a_disk_that_fails_on_a_worker_is_no_store_that_does_not_answer_and_no_damage_of_a_vault() {
+        let failed = |kind: &str, of_machine| {
+            let mut job = Job {
+                state: String::from("failed"),
+                report: Some(Report {
+                    of_machine,
+                    counts: Some(Counts {
+                        gets: 7,
+                        ..Default::default()
+                    }),
+                    ..Default::default()
+                }),
+                ..running()
+            };
+            job.attempts[1].failure = String::from("could not read disk vda");
+            job.attempts[1].kind = kind.to_owned();
+            done(job).expect_err("it failed")
+        };
+        for (kind, of_machine, code) in [
+            ("retry", true, 1),
+            ("corrupt", true, 1),
+            ("missing", true, 4),
+            ("retry", false, 7),
+            ("corrupt", false, 3),
+        ] {
+            let error = failed(kind, of_machine);
+            assert_eq!(error.failure().code().number(), code, "{kind} {of_machine}");
+            assert!(matches!(error, ClusterError::JobFailed { requests, .. } if requests.get == 7));
+        }
+    }
+
+    #[test]
+    fn a_job_that_was_cancelled_is_not_done() {
+        let job = Job {
+            state: String::from("cancelled"),
+            ..running()
+        };
+        let error = done(job).expect_err("it was cancelled");
+        assert_eq!(error.to_string(), "job 812 was cancelled");
+        assert_eq!(error.failure().code().number(), 1);
+    }
+}

@@ -1,0 +1,30 @@
+//! The verbs that only use a node or a cluster. Verbs that start one, or that create and change vaults, are in the program's crate.
+#![allow(clippy::result_large_err, reason = "a command fails only once")]
+#![allow(missing_docs, reason = "inner crate")]
+
+pub mod audit;
+pub mod completion;
+pub mod disks;
+pub mod explain;
+pub mod files;
+pub mod hosts;
+pub mod item;
+pub mod job;
+pub mod left;
+pub mod limit;
+pub mod login;
+pub mod machine;
+pub mod man;
+pub mod notify;
+pub mod places;
+pub mod point;
+pub mod policy;
+pub mod reference;
+pub mod report;
+pub mod restore;
+pub mod serve;
+pub mod shown;
+
+use tresor_cli_base::{app, args, cluster, config, confirm, embedded, error, exit, metrics, resolve, screen, signals};
+
+use tresor_vocabulary::human;

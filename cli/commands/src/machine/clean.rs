@@ -1,0 +1,114 @@
+//! `tresor worker clean` and `tresor worker hook` remove our bitmaps from machines and images of this host.
+
+use std::io::Read as _;
+use std::path::Path;
+
+use tresor_proto::v1::Item;
+use tresor_worker::WorkerError;
+use tresor_worker::live::bare::Bare;
+use tresor_worker::live::domain::Domain;
+use tresor_worker::live::hypervisor::{Hypervisor, State};
+use tresor_worker::live::traces::{Cleanup, Which};
+use tresor_worker::live::{Bitmaps, LiveError};
+
+use crate::app::App;
+use crate::args::WorkerCleanArgs;
+use crate::error::CliError;
+use crate::exit::Code;
+use crate::human;
+use crate::screen::Answer;
+
+pub async fn run(app: &App, args: &WorkerCleanArgs) -> Result<Answer, CliError> {
+    let mut cleanup = Cleanup::default();
+    if let Some(name) = &args.machine {
+        let libvirt = app.settings.machines.or_system().hypervisor();
+        let libvirt = libvirt.ok_or(WorkerError::from(LiveError::Off))?;
+        let machine = super::here(&libvirt, name).await?;
+        // Only QEMU knows all bitmaps, so it is asked whatever the settings say.
+        cleanup.machine(&libvirt, Bitmaps::Auto, machine, Which::All).await;
+    }
+    if let Some(socket) = &args.qmp {
+        let bare = Bare::new(socket);
+        if matches!(bare.state(bare.machine()).await, Ok(State::Off)) {
+            let nobody = format!("no QEMU runs at {}", socket.display());
+            return Err(CliError::usage_hint(nobody, "name the images of a machine that is off"));
+        }
+        cleanup.machine(&bare, Bitmaps::Auto, bare.machine(), Which::All).await;
+    }
+    for image in &args.images {
+        let image = image.canonicalize().map_err(CliError::file("find", image))?;
+        let mut magic = [0; 4];
+        let read = std::fs::File::open(&image).and_then(|mut file| file.read_exact(&mut magic));
+        match read.is_ok() && magic != *b"QFI\xfb" {
+            true => app.screen.note(&format!(
+                "{} is no qcow2 image, so it holds no bitmaps",
+                image.display()
+            )),
+            false => cleanup.image(&image, Which::All).await,
+        }
+    }
+    Ok(answer(app, &cleanup))
+}
+
+pub async fn hook(app: &App) -> Result<Answer, CliError> {
+    let mut text = String::new();
+    std::io::stdin()
+        .read_to_string(&mut text)
+        .map_err(CliError::file("read", "the machine's definition"))?;
+    let domain = Domain::parse(&text).map_err(|error| WorkerError::from(LiveError::from(error)))?;
+    let mut cleanup = Cleanup::default();
+    cleanup.obstacles(&domain).await;
+    Ok(answer(app, &cleanup))
+}
+
+fn answer(app: &App, cleanup: &Cleanup) -> Answer {
+    for why in &cleanup.failed {
+        app.screen
+            .say(&format!("error: could not clean up: {}", human::plain(why)));
+    }
+    let text = || match (&cleanup.removed[..], &cleanup.failed[..]) {
+        ([], []) => String::from("found no bitmap and no checkpoint of Tresor"),
+        (removed, _) => {
+            let lines = removed.iter().map(|what| format!("removed {}", human::plain(what)));
+            lines.collect::<Vec<_>>().join("\n")
+        }
+    };
+    app.screen
+        .answer(cleanup, text)
+        .with_code_if(!cleanup.failed.is_empty(), Code::Failed)
+}
+
+/// Removes the bitmaps of an item that a home has unprotected. The worker of a home may never run again, and no worker discovers a QEMU without libvirt.
+pub async fn after_unprotect(app: &App, item: &Item) {
+    let (Some(spec), Ok(id)) = (
+        item.spec.as_ref().and_then(|spec| spec.machine.as_ref()),
+        item.id.parse(),
+    ) else {
+        return;
+    };
+    let (machines, bare) = (app.settings.machines.of_home(), Bare::new(Path::new(&spec.qmp)));
+    let libvirt = machines.hypervisor();
+    let (hypervisor, machine): (&dyn Hypervisor, _) = match (&libvirt, spec.uuid.parse()) {
+        (Some(libvirt), Ok(machine)) => (libvirt, machine),
+        (None, Ok(_)) => {
+            return app
+                .screen
+                .say("warning: the machine may keep a bitmap; `tresor worker clean --machine NAME` removes it");
+        }
+        (_, Err(_)) => (&bare, bare.machine()),
+    };
+    // A machine that is gone has no bitmaps.
+    if hypervisor.domain(machine).await.is_err() {
+        return;
+    }
+    let mut cleanup = Cleanup::default();
+    cleanup
+        .machine(hypervisor, machines.bitmaps(), machine, Which::OfItem(id, None))
+        .await;
+    for why in cleanup.failed {
+        app.screen.say(&format!(
+            "warning: could not remove {}; run `tresor worker clean` as root",
+            human::plain(&why)
+        ));
+    }
+}

@@ -1,0 +1,166 @@
+//! Machines of libvirt: how they are named, which there are, and what protects new ones.
+
+mod clean;
+mod discover;
+mod rule;
+
+use tresor_proto::v1::{ItemSpec, ListItemsRequest, ListMachinesRequest, MachineSpec};
+use tresor_vocabulary::ids::MachineId;
+use tresor_worker::WorkerError;
+use tresor_worker::live::LiveError;
+use tresor_worker::live::domain::Domain;
+use tresor_worker::live::hypervisor::Hypervisor;
+
+use crate::app::App;
+use crate::args::MachineArgs;
+use crate::cluster::Cluster;
+use crate::error::{CliError, Doing as _};
+
+pub use clean::{after_unprotect, hook, run as clean};
+pub use discover::run as discover;
+pub use rule::run as rule;
+
+/// The machine that somebody names: `NAME`, `HOST:NAME` or a UUID.
+pub async fn named(app: &App, cluster: &Cluster, text: &str) -> Result<MachineSpec, CliError> {
+    if text.parse::<MachineId>().is_ok() {
+        return Ok(MachineSpec {
+            uuid: text.to_owned(),
+            ..Default::default()
+        });
+    }
+    if !cluster.is_of_home() {
+        let (host, name) = text.split_once(':').unwrap_or(("", text));
+        return Ok(MachineSpec {
+            name: name.to_owned(),
+            host: host.to_owned(),
+            ..Default::default()
+        });
+    }
+    // The node of a home learns of machines from its worker, which may not run now.
+    let Some(hypervisor) = app.settings.machines.of_home().hypervisor() else {
+        return Err(CliError::usage_hint(
+            "this home has no connection to libvirt",
+            "start libvirt, and run the command as root or in the group libvirt; or set `uri` in [machines] of config.toml",
+        ));
+    };
+    Ok(MachineSpec {
+        uuid: here(&hypervisor, text).await?.to_string(),
+        ..Default::default()
+    })
+}
+
+/// The machine of this host with a name or a UUID.
+async fn here(hypervisor: &dyn Hypervisor, text: &str) -> Result<MachineId, CliError> {
+    let machine = find(hypervisor, text).await;
+    let machine = machine.doing(|| format!("could not look for machine {text}"))?;
+    machine.ok_or_else(|| {
+        CliError::usage_hint(
+            format!("there is no machine {text} on this host"),
+            "`virsh list --all` shows the machines",
+        )
+    })
+}
+
+/// The item that protects a machine in a vault, whatever its name. Somebody may have renamed the machine.
+pub async fn item_of(cluster: &Cluster, spec: &MachineSpec, vault: &str) -> Result<Option<String>, CliError> {
+    let mut uuids = vec![spec.uuid.clone()];
+    if spec.uuid.is_empty() {
+        let seen = cluster
+            .machines(ListMachinesRequest::default(), None)
+            .await?
+            .rows
+            .into_iter();
+        let seen = seen.filter(|seen| seen.name == spec.name && (spec.host.is_empty() || seen.worker == spec.host));
+        uuids = seen.map(|seen| seen.uuid).collect();
+    }
+    let [uuid] = &uuids[..] else { return Ok(None) };
+    let items = cluster.items(ListItemsRequest::default(), None).await?.rows;
+    let mut protected = items
+        .into_iter()
+        .filter(|item| item.protected)
+        .filter_map(|item| item.spec);
+    let is_it = |item: &ItemSpec| {
+        item.machine.as_ref().is_some_and(|machine| machine.uuid == *uuid) && (vault.is_empty() || item.vault == vault)
+    };
+    Ok(protected.find(is_it).map(|item| item.name))
+}
+
+async fn find(hypervisor: &dyn Hypervisor, name: &str) -> Result<Option<MachineId>, WorkerError> {
+    for machine in hypervisor.machines().await.map_err(LiveError::from)? {
+        let definition = hypervisor.domain(machine).await.map_err(LiveError::from)?;
+        if name == machine.to_string() || Domain::of(&definition).is_ok_and(|domain| domain.name == name) {
+            return Ok(Some(machine));
+        }
+    }
+    Ok(None)
+}
+
+/// A machine with what the options say; what they do not name stays. None: the item is none, and is to be none.
+pub async fn changed(
+    app: &App,
+    cluster: &Cluster,
+    known: Option<MachineSpec>,
+    args: &MachineArgs,
+) -> Result<Option<MachineSpec>, CliError> {
+    let MachineArgs {
+        machine,
+        qmp,
+        freeze,
+        mounts,
+        hook,
+        hook_limit,
+        hook_may_fail,
+        read_all_every,
+    } = args;
+    let says_more = freeze.is_some()
+        || !mounts.is_empty()
+        || hook.is_some()
+        || hook_limit.is_some()
+        || *hook_may_fail
+        || read_all_every.is_some();
+    let known = match (machine, qmp) {
+        (None, None) => known,
+        (None, Some(socket)) => Some(MachineSpec {
+            uuid: String::new(),
+            qmp: socket.clone(),
+            ..known.unwrap_or_default()
+        }),
+        (Some(text), _) => {
+            let named = named(app, cluster, text).await?;
+            Some(MachineSpec {
+                uuid: named.uuid,
+                name: named.name,
+                host: named.host,
+                qmp: String::new(),
+                ..known.unwrap_or_default()
+            })
+        }
+    };
+    let Some(mut spec) = known else {
+        return match says_more {
+            false => Ok(None),
+            true => Err(CliError::usage_hint(
+                "the item is not a machine, so these options mean nothing for it",
+                "name the machine, too: --machine NAME",
+            )),
+        };
+    };
+    if let Some(freeze) = freeze {
+        spec.freeze.clone_from(freeze);
+    }
+    if !mounts.is_empty() {
+        spec.mounts = mounts.iter().filter(|mount| !mount.is_empty()).cloned().collect();
+    }
+    if let Some(hook) = hook {
+        spec.hook.clone_from(hook);
+        spec.hook_may_fail = false;
+    }
+    if let Some(limit) = hook_limit {
+        spec.hook_limit.clone_from(limit);
+    }
+    spec.hook_may_fail |= hook_may_fail;
+    if let Some(every) = read_all_every {
+        spec.read_all_every = *every;
+    }
+    Ok(Some(spec))
+}

@@ -1,0 +1,110 @@
+//! `tresor item rule …`.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::json;
+use tresor_proto::v1::{self, AddRuleRequest, ListRulesRequest};
+
+use crate::app::App;
+use crate::args::{RuleAddArgs, RuleVerb};
+use crate::error::{CliError, Doing as _};
+use crate::human::{self, Table};
+use crate::screen::Answer;
+use crate::shown::{labels, some};
+
+#[derive(Debug, Serialize)]
+struct RuleShown {
+    rule: String,
+    pattern: String,
+    host: Option<String>,
+    metadata: BTreeMap<String, String>,
+    policy: String,
+    vault: String,
+}
+
+#[derive(Serialize)]
+struct Rules {
+    rules: Vec<RuleShown>,
+}
+
+impl From<v1::Rule> for RuleShown {
+    fn from(rule: v1::Rule) -> Self {
+        Self {
+            rule: rule.name,
+            pattern: rule.pattern,
+            host: some(rule.host),
+            metadata: rule.metadata,
+            policy: rule.policy,
+            vault: rule.vault,
+        }
+    }
+}
+
+pub async fn run(app: &App, verb: RuleVerb) -> Result<Answer, CliError> {
+    match verb {
+        RuleVerb::Add(args) => add(app, args).await,
+        RuleVerb::List => list(app).await,
+        RuleVerb::Remove { name } => {
+            let removed = app.need_cluster("item rule remove")?.remove_rule(&name).await;
+            let name = human::plain(&name);
+            removed.doing(|| format!("could not remove rule {name}"))?;
+            let shown = json!({"rule": name, "removed": true});
+            Ok(app
+                .screen
+                .answer(&shown, || format!("removed rule {name}; the items that it made stay")))
+        }
+    }
+}
+
+async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
+    let name = human::plain(&args.name);
+    let rule = v1::Rule {
+        name: args.name,
+        pattern: args.pattern,
+        host: args.host,
+        metadata: args.metadata.into_iter().collect(),
+        policy: args.policy,
+        vault: app.cluster_vault(None),
+    };
+    let request = AddRuleRequest {
+        rule: Some(rule),
+        ..Default::default()
+    };
+    let rule = app.need_cluster("item rule add")?.add_rule(request).await;
+    let rule = RuleShown::from(rule.doing(|| format!("could not add rule {name}"))?);
+    Ok(app.screen.answer(&rule, || {
+        human::plain(&format!(
+            "new machines that fit {} are protected in vault {} from now on, by policy {}",
+            rule.pattern, rule.vault, rule.policy
+        ))
+    }))
+}
+
+async fn list(app: &App) -> Result<Answer, CliError> {
+    let rules = match app.cluster_to_list("item rule list")? {
+        Some(cluster) => cluster.list_rules(ListRulesRequest {}).await.map(|listed| listed.rules),
+        None => Ok(Vec::new()),
+    };
+    let rules = rules.doing(|| String::from("could not list the rules"))?;
+    let shown = Rules {
+        rules: rules.into_iter().map(RuleShown::from).collect(),
+    };
+    Ok(app.screen.answer(&shown, || match shown.rules.is_empty() {
+        true => String::from("no rules; `tresor item rule add NAME --policy POLICY` makes one"),
+        false => {
+            let mut table = Table::new(&["rule", "pattern", "host", "metadata", "policy", "vault"]);
+            for rule in &shown.rules {
+                table.row([
+                    rule.rule.clone(),
+                    rule.pattern.clone(),
+                    rule.host.clone().unwrap_or_default(),
+                    labels(&rule.metadata),
+                    rule.policy.clone(),
+                    rule.vault.clone(),
+                ]);
+            }
+            table.render()
+        }
+    }))
+}

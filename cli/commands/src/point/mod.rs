@@ -1,0 +1,53 @@
+//! `tresor point …`.
+
+mod cluster;
+mod diff;
+mod named;
+mod read;
+mod shown;
+
+use serde::Serialize;
+
+use crate::app::App;
+use crate::args::PointVerb;
+use crate::error::CliError;
+use crate::screen::Answer;
+use crate::shown::note_more;
+use shown::{PointShown, table};
+
+pub use named::named_point;
+
+pub async fn run(app: &App, verb: PointVerb) -> Result<Answer, CliError> {
+    if let Some(cluster) = app.cluster()? {
+        return Box::pin(cluster::run(app, &cluster, verb)).await;
+    }
+    match verb {
+        PointVerb::List(args) => Box::pin(read::list(app, &args)).await,
+        PointVerb::Show { point } => Box::pin(read::show(app, &point)).await,
+        PointVerb::Diff(args) => Box::pin(diff::run(app, &args)).await,
+        // No node can change this point: the command names a store, or the vault does not exist.
+        PointVerb::Hold { .. } | PointVerb::Release(_) | PointVerb::Remove(_) | PointVerb::Undelete(_) => {
+            app.refuse_store(&app.settings.vault.value)?;
+            if app.settings.home.value.exists() {
+                let home = app.home("point")?;
+                home.vault(&app.vault_name(&home, None)?)?;
+            }
+            Err(app.none_chosen("point hold"))
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Points {
+    points: Vec<PointShown>,
+    /// Number of unreadable manifests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    damaged: Option<usize>,
+    more: bool,
+}
+
+fn listed(app: &App, points: Vec<PointShown>, damaged: Option<usize>, more: bool) -> Answer {
+    note_more(app, more, points.len());
+    let shown = Points { points, damaged, more };
+    app.screen.answer(&shown, || table(&shown.points))
+}

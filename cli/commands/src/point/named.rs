@@ -1,0 +1,102 @@
+//! Finds points by `ITEM@TIME`. A time without a zone is in this machine's zone, but the cluster may be elsewhere. So the request contains the exact moment.
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use tresor_coordinator::view::fields::parse_moment;
+use tresor_vocabulary::failure::Kind;
+use tresor_vocabulary::shell;
+
+use crate::app::App;
+use crate::cluster::{Cluster, ClusterError, Refusal};
+use crate::error::CliError;
+
+/// Names a point for a request. Several vaults of a home may have the same item, so there the name means the item in
+/// the chosen vault.
+pub async fn named_point(app: &App, cluster: &Cluster, text: &str) -> Result<String, CliError> {
+    let vault = app.meant_vault(cluster)?;
+    if cluster.is_of_home()
+        && !vault.is_empty()
+        && let Some(name) = of_vault(cluster, &vault, text).await
+    {
+        let name = named(cluster, &name).await?;
+        check_time(cluster, text, &name).await?;
+        return Ok(name);
+    }
+    named(cluster, text).await
+}
+
+/// Refuses `ITEM@TIME` if the item has no point that old. The error has the person's words, because the node would name the item by its id.
+async fn check_time(cluster: &Cluster, text: &str, name: &str) -> Result<(), CliError> {
+    let Some((item, time)) = text.rsplit_once('@').filter(|_| name.contains('@')) else {
+        return Ok(());
+    };
+    match cluster.get_point(name).await {
+        Err(ClusterError::Refused(refusal)) if refusal.kind == Kind::Missing => {
+            let refusal = Refusal {
+                message: format!("{item} has no point from {time} or earlier"),
+                hint: format!("`tresor point list {}` lists its points", shell::word(item)),
+                ..*refusal
+            };
+            Err(ClusterError::from(Box::new(refusal)).into())
+        }
+        // Other errors appear when the command uses the point.
+        _ => Ok(()),
+    }
+}
+
+/// The same text with the item's id instead of its name, for an item of this vault.
+async fn of_vault(cluster: &Cluster, vault: &str, text: &str) -> Option<String> {
+    let item = async |name: &str| {
+        // Other errors appear when the command asks for the point.
+        cluster.find_item(name, vault).await.ok().flatten().map(|item| item.id)
+    };
+    if let Some(id) = item(text).await {
+        return Some(id);
+    }
+    let (name, time) = text.rsplit_once('@')?;
+    item(name).await.map(|id| format!("{id}@{time}"))
+}
+
+async fn named(cluster: &Cluster, text: &str) -> Result<String, CliError> {
+    let Some(absolute) = with_moment(text, &TimeZone::system()) else {
+        return Ok(text.to_owned());
+    };
+    // A name may contain an `@`. An item with that whole name counts before a time.
+    let item = cluster.find_item(text, "").await?;
+    Ok(item.map_or(absolute, |_| text.to_owned()))
+}
+
+/// Replaces the time in `ITEM@TIME` by the exact moment. None if the text has no time, or an exact one already.
+fn with_moment(text: &str, zone: &TimeZone) -> Option<String> {
+    let (item, time) = text.rsplit_once('@')?;
+    if time.trim().parse::<Timestamp>().is_ok() {
+        return None;
+    }
+    parse_moment(time, zone).map(|moment| format!("{item}@{moment}"))
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_without_a_zone_is_this_machines() {
+        let berlin = TimeZone::fixed(jiff::tz::offset(1));
+        let at = |text| with_moment(text, &berlin);
+        assert_eq!(
+            at("web@2026-03-10 03:00").unwrap(),
+            "web@2026-03-10T02:00:59.999999999Z"
+        );
+        assert_eq!(at("a@b@2026-03-10").unwrap(), "a@b@2026-03-10T22:59:59.999999999Z");
+        for text in [
+            "web",
+            "web@2026-03-10T03:00:00Z",
+            "web@2026-03-10T03:00:00+02:00",
+            "root@host",
+            "abcdef",
+        ] {
+            assert_eq!(at(text), None, "{text}");
+        }
+    }
+}

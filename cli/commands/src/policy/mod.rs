@@ -1,0 +1,162 @@
+//! `tresor policy …`.
+
+mod shown;
+mod spec;
+
+use serde_json::json;
+use tresor_proto::v1::{
+    CreatePolicyRequest, ListPoliciesRequest, PolicySpec, PreviewPolicyRequest, UpdatePolicyRequest,
+};
+
+use super::shown::some;
+use crate::app::App;
+use crate::args::{PolicyCreateArgs, PolicyEditArgs, PolicyPreviewArgs, PolicyVerb};
+use crate::cluster::{Cluster, Listed};
+use crate::confirm::confirm;
+use crate::error::{CliError, Doing as _};
+use crate::human;
+use crate::screen::Answer;
+use shown::{PolicyShown, PreviewShown, table};
+
+/// How many runs the preview of a new or changed policy has.
+const RUNS_SHOWN: u32 = 3;
+
+pub async fn run(app: &App, verb: PolicyVerb) -> Result<Answer, CliError> {
+    match verb {
+        PolicyVerb::Create(args) => create(app, args).await,
+        PolicyVerb::List => list(app).await,
+        PolicyVerb::Show(args) => show(app, args.name).await,
+        PolicyVerb::Edit(args) => edit(app, args).await,
+        PolicyVerb::Remove(args) => remove(app, args.name).await,
+        PolicyVerb::Preview(args) => preview(app, args).await,
+    }
+}
+
+async fn create(app: &App, args: PolicyCreateArgs) -> Result<Answer, CliError> {
+    let cluster = app.need_cluster("policy create")?;
+    let spec = spec::made(args.name, &args.options);
+    let name = human::plain(&spec.name);
+    say_meaning(app, &cluster, &spec, args.yes).await?;
+    confirm(&app.screen, args.yes, &format!("Make policy {name}?"))?;
+    let request = CreatePolicyRequest {
+        spec: Some(spec),
+        ..Default::default()
+    };
+    let policy = cluster.create_policy(request).await;
+    let policy = PolicyShown::from(policy.doing(|| format!("could not make policy {name}"))?);
+    Ok(app.screen.answer(&policy, || {
+        format!("made policy {name}; `tresor item protect ITEM --policy {name}` gives it to an item")
+    }))
+}
+
+async fn edit(app: &App, args: PolicyEditArgs) -> Result<Answer, CliError> {
+    let cluster = app.need_cluster("policy edit")?;
+    let name = human::plain(&args.name);
+    let doing = || format!("could not change policy {name}");
+    let known = cluster.get_policy(&args.name).await.doing(doing)?;
+    let before = known.spec.unwrap_or_default();
+    let mut spec = spec::changed(before.clone(), &args.options);
+    if let Some(rename) = args.rename {
+        spec.name = rename;
+    }
+    if args.no_windows {
+        spec.windows.clear();
+    }
+    if spec == before {
+        return Err(CliError::usage_hint(
+            format!("policy {name} already has these settings"),
+            "`tresor policy edit --help` lists what you can change",
+        ));
+    }
+    say_meaning(app, &cluster, &spec, args.yes).await?;
+    confirm(
+        &app.screen,
+        args.yes,
+        &format!("Change policy {name}, which {} items use?", human::count(known.items)),
+    )?;
+    let request = UpdatePolicyRequest {
+        name: args.name,
+        // If somebody else has changed the policy meanwhile, the cluster refuses this change.
+        version: known.version,
+        spec: Some(spec),
+        ..Default::default()
+    };
+    let policy = PolicyShown::from(cluster.update_policy(request).await.doing(doing)?);
+    Ok(app
+        .screen
+        .answer(&policy, || format!("changed policy {}", human::plain(&policy.policy))))
+}
+
+/// Prints in plain words what a policy will mean. The cluster refuses an impossible policy already here.
+async fn say_meaning(app: &App, cluster: &Cluster, spec: &PolicySpec, confirmed: bool) -> Result<(), CliError> {
+    let request = PreviewPolicyRequest {
+        spec: Some(spec.clone()),
+        runs: RUNS_SHOWN,
+        ..Default::default()
+    };
+    let preview = cluster.preview_policy(request).await;
+    let preview = preview.doing(|| format!("policy {} has errors", human::plain(&spec.name)))?;
+    let text = PreviewShown::new(some(spec.name.clone()), preview).text();
+    if confirmed {
+        app.screen.note(&text);
+    } else {
+        app.screen.say(&text);
+    }
+    Ok(())
+}
+
+async fn list(app: &App) -> Result<Answer, CliError> {
+    let listed = match app.cluster_to_list("policy list")? {
+        Some(cluster) => cluster.policies(ListPoliciesRequest::default(), None).await,
+        None => Ok(Listed::new()),
+    };
+    let listed = listed.doing(|| String::from("could not list policies"))?;
+    let policies = listed.rows.into_iter().map(PolicyShown::from);
+    Ok(app.screen.rows("policies", policies, |policies| match policies {
+        [] => String::from("no policies; `tresor policy create` makes one"),
+        policies => table(policies),
+    }))
+}
+
+async fn show(app: &App, name: String) -> Result<Answer, CliError> {
+    let cluster = app.need_cluster("policy show")?;
+    let policy = cluster.get_policy(&name).await;
+    let policy = PolicyShown::from(policy.doing(|| format!("could not show policy {name}"))?);
+    Ok(app.screen.answer(&policy, || policy.text()))
+}
+
+async fn remove(app: &App, name: String) -> Result<Answer, CliError> {
+    let removed = app.need_cluster("policy remove")?.remove_policy(&name).await;
+    removed.doing(|| format!("could not remove policy {name}"))?;
+    let shown = json!({"policy": name, "removed": true});
+    Ok(app
+        .screen
+        .answer(&shown, || human::plain(&format!("removed policy {name}"))))
+}
+
+async fn preview(app: &App, args: PolicyPreviewArgs) -> Result<Answer, CliError> {
+    let cluster = app.need_cluster("policy preview")?;
+    let doing = || String::from("could not preview the policy");
+    let before = match &args.name {
+        Some(name) => {
+            let policy = cluster.get_policy(name).await.doing(doing)?;
+            policy.spec.unwrap_or_default()
+        }
+        None => PolicySpec::default(),
+    };
+    let spec = spec::changed(before.clone(), &args.options);
+    // With options, the question is about a policy that does not exist yet. Without them, it is about a saved one.
+    let (name, spec) = match &args.name {
+        Some(name) if spec == before => (name.clone(), None),
+        _ => (String::new(), Some(spec)),
+    };
+    let request = PreviewPolicyRequest {
+        name,
+        spec,
+        item: args.item.unwrap_or_default(),
+        runs: args.runs,
+    };
+    let preview = cluster.preview_policy(request).await.doing(doing)?;
+    let shown = PreviewShown::new(args.name, preview);
+    Ok(app.screen.answer(&shown, || shown.text()))
+}

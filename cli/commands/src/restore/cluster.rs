@@ -1,0 +1,259 @@
+//! `tresor restore` in a cluster: a worker writes the disks.
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+use tresor_proto::v1::{DiskReport, Job, MachineTarget, RestorePlan, StartRestoreRequest};
+use tresor_vocabulary::counts::{Counts, Requests};
+use tresor_vocabulary::targets::{IMAGES, folder_name};
+use tresor_worker::source::DiskFormat;
+
+use super::home::DiskShown;
+use super::plan;
+use crate::app::App;
+use crate::args::RestoreArgs;
+use crate::cluster::{Cluster, ClusterError};
+use crate::error::{CliError, Doing as _};
+use crate::hosts::settle_path;
+use crate::human;
+use crate::job::{Finished, finish};
+use crate::limit::own_rule;
+use crate::places::{Placed, parse_place};
+use crate::point::named_point;
+use crate::screen::Answer;
+use crate::shown::some;
+
+#[derive(Serialize)]
+struct RestoreShown {
+    point: String,
+    item: Option<String>,
+    vault: String,
+    job: u64,
+    worker: Option<String>,
+    host: String,
+    path: String,
+    /// The machine that was defined with the disks.
+    machine: Option<String>,
+    /// None if the cluster no longer has the details.
+    disks: Option<Vec<DiskShown>>,
+    bytes_read: u64,
+    bytes_logical: u64,
+    requests: Requests,
+    elapsed_ms: u64,
+}
+
+pub(super) async fn run(app: &App, cluster: &Cluster, args: &RestoreArgs, point: &str) -> Result<Answer, CliError> {
+    let request = request(app, cluster, args, point).await?;
+    if args.dry_run {
+        return preview(app, cluster, request).await;
+    }
+    let doing = || format!("could not restore {}", human::plain(point));
+    let (host, path) = (request.host.clone(), request.path.clone());
+    let machine = request.machine.as_ref().map(|machine| machine.name.clone());
+    let job = cluster.start_restore(request).await.doing(doing)?;
+    let finished = Box::pin(finish(app, cluster, job, args.detach.detach)).await;
+    let job = match finished.doing(doing)? {
+        Finished::Detached(answer) => return Ok(answer),
+        Finished::Done(job) => *job,
+    };
+    // The worker in this process has printed the warnings already.
+    let warnings = job.report.iter().flat_map(|report| &report.warnings);
+    for warning in warnings.filter(|_| !app.is_node()) {
+        app.screen.say(&format!("warning: {}", human::plain(warning)));
+    }
+    let shown = shown(job, (host, path), machine);
+    Ok(app.screen.answer(&shown, || text(&shown)))
+}
+
+/// Shows what a worker would do.
+async fn preview(app: &App, cluster: &Cluster, request: StartRestoreRequest) -> Result<Answer, CliError> {
+    let doing = format!("could not plan the restore of {}", human::plain(&request.point));
+    let (of, plan) = planned(cluster, request).await.doing(|| doing)?;
+    Ok(plan::answer(app, of, plan))
+}
+
+/// What a worker would do, and for which point.
+pub(super) async fn planned(
+    cluster: &Cluster,
+    request: StartRestoreRequest,
+) -> Result<(plan::Of, RestorePlan), ClusterError> {
+    let point = cluster.get_point(&request.point).await?;
+    let of = plan::Of {
+        time: human::in_zone(&point.time, &point.zone),
+        point: point.id,
+        item: point.item_name,
+        starts_now: request.start_now,
+    };
+    Ok((of, cluster.plan_restore(request).await?))
+}
+
+async fn request(
+    app: &App,
+    cluster: &Cluster,
+    args: &RestoreArgs,
+    point: &str,
+) -> Result<StartRestoreRequest, CliError> {
+    let disk = match args.disks.as_slice() {
+        [] => String::new(),
+        [disk] => disk.clone(),
+        _ => {
+            return Err(CliError::usage_hint(
+                "a restore job restores either one disk or all disks",
+                "use --disk once, or not at all",
+            ));
+        }
+    };
+    let machine = args.machine.machine.as_deref().map(|text| match text.split_once(':') {
+        Some((host, name)) if !cluster.is_of_home() => (Some(host.to_owned()), name),
+        _ => (None, text),
+    });
+    let of_machine = machine.as_ref().and_then(|(host, _)| host.clone());
+    let folder = machine.as_ref().map(|(_, name)| machine_folder(name));
+    let (host, path) = place(cluster, args, of_machine, folder).await?;
+    let common = common(app, args)?;
+    Ok(StartRestoreRequest {
+        point: named_point(app, cluster, point).await?,
+        disk,
+        host,
+        path,
+        machine: machine.map(|(_, name)| machine_target(args, name)),
+        ..common
+    })
+}
+
+/// What a request says whatever is restored.
+pub(super) fn common(app: &App, args: &RestoreArgs) -> Result<StartRestoreRequest, CliError> {
+    if args.allow_damage {
+        // The request has no field for it.
+        return Err(app.not_in_cluster("--allow-damage"));
+    }
+    Ok(StartRestoreRequest {
+        format: args.format.map(DiskFormat::name).unwrap_or_default().to_owned(),
+        overwrite: args.overwrite,
+        in_place: args.in_place,
+        limit: own_rule(args.limit),
+        start_now: args.machine.start_now,
+        ..Default::default()
+    })
+}
+
+/// Where libvirt expects the disks of a machine, if nobody says otherwise.
+fn machine_folder(name: &str) -> String {
+    format!("{IMAGES}/{}", folder_name(name))
+}
+
+/// The machine that a restore defines.
+pub(super) fn machine_target(args: &RestoreArgs, name: &str) -> MachineTarget {
+    MachineTarget {
+        name: name.to_owned(),
+        same_identity: args.machine.same_identity,
+        networks: args.machine.networks.iter().cloned().collect(),
+        start: args.machine.start || args.machine.start_now,
+    }
+}
+
+/// The host that several options may name, and the path there. `otherwise` is the path if there is no `--to`.
+pub(super) async fn place(
+    cluster: &Cluster,
+    args: &RestoreArgs,
+    of_machine: Option<String>,
+    otherwise: Option<String>,
+) -> Result<(String, String), CliError> {
+    let to = match (&args.to, otherwise) {
+        (Some(to), _) => to.clone(),
+        (None, Some(folder)) => PathBuf::from(folder),
+        (None, None) => return Err(CliError::usage("name the target with --to PATH")),
+    };
+    let not_text = || CliError::usage(format!("{}: paths in a cluster must be UTF-8", to.display()));
+    let placed = parse_place(to.to_str().ok_or_else(not_text)?)?;
+    let named = [
+        ("--to", placed.host),
+        ("--worker", args.worker.clone()),
+        ("--machine", of_machine),
+    ];
+    let mut named = named.into_iter().filter_map(|(option, host)| Some((option, host?)));
+    let host = named.next();
+    if let Some((one, host)) = &host
+        && let Some((other, second)) = named.find(|(_, second)| second != host)
+    {
+        return Err(CliError::usage(format!(
+            "{one} names host {host}, but {other} names {second}"
+        )));
+    }
+    let host = host.map(|(_, host)| host);
+    let there = placed.there;
+    let (host, path) = settle_path(cluster, Placed { host, there }).await?;
+    Ok((host, path.to_str().ok_or_else(not_text)?.to_owned()))
+}
+
+fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> RestoreShown {
+    let counts = Counts::from(job.counts.unwrap_or_default());
+    let disk = |disk: DiskReport| DiskShown {
+        name: disk.name,
+        path: disk.path,
+        format: disk.format,
+        size: disk.size,
+        bytes_written: disk.bytes_written,
+        bytes_equal: disk.bytes_equal,
+        bytes_fetched: disk.bytes_fetched,
+        // A job with damage would have failed.
+        damage: Vec::new(),
+    };
+    RestoreShown {
+        point: job.point,
+        item: some(job.item),
+        vault: job.vault,
+        job: job.id,
+        worker: job.attempts.last().map(|attempt| attempt.worker.clone()),
+        host,
+        path,
+        machine,
+        disks: job.report.map(|report| report.disks.into_iter().map(disk).collect()),
+        requests: counts.requests,
+        bytes_read: counts.bytes_read,
+        bytes_logical: counts.bytes_logical,
+        elapsed_ms: counts.took_ms,
+    }
+}
+
+fn text(shown: &RestoreShown) -> String {
+    let machine = shown.machine.as_ref().map(|name| format!("; defined machine {name}"));
+    // The server of a machine that starts at once reads the data, and the job does not count them.
+    let read = (shown.bytes_read > 0 || machine.is_none()).then(|| format!(", {} read", human::size(shown.bytes_read)));
+    human::plain(&format!(
+        "restored {} of point {} to {}:{}: {} of disk{}, in {}{}",
+        shown.item.as_deref().unwrap_or("all"),
+        shown.point,
+        shown.host,
+        shown.path,
+        human::size(shown.bytes_logical),
+        read.unwrap_or_default(),
+        human::elapsed(shown.elapsed_ms),
+        machine.unwrap_or_default()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tresor_proto::v1::JobCounts;
+
+    #[test]
+    fn the_text_of_a_restore_by_a_cluster() {
+        let job = Job {
+            id: 813,
+            item: String::from("web-03"),
+            point: "ab".repeat(16),
+            counts: Some(JobCounts {
+                bytes_read: 3 << 30,
+                bytes_logical: 20 << 30,
+                took_ms: 61_000,
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let place = (String::from("kvm-7"), String::from("/vm/web.qcow2"));
+        let shown = shown(job, place, None);
+        insta::assert_snapshot!(text(&shown), @"restored web-03 of point abababababababababababababababab to kvm-7:/vm/web.qcow2: 20.0 GiB of disk, 3.0 GiB read, in 1 min 01 s");
+    }
+}

@@ -1,0 +1,29 @@
+//! `tresor restore`, by this process or by a worker.
+
+mod all_of;
+pub(crate) mod at_once;
+mod cluster;
+mod home;
+mod limits;
+mod plan;
+mod several;
+
+use crate::app::App;
+use crate::args::RestoreArgs;
+use crate::error::CliError;
+use crate::screen::Answer;
+
+pub async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliError> {
+    let [point] = args.points.as_slice() else {
+        return several::run(app, args).await;
+    };
+    // Reading a vault does not need the log. The request to a worker has no fields for these options.
+    let is_read_here = args.machine.machine.is_none() && (args.dry_run || args.allow_damage || args.disks.len() > 1);
+    if app.node_of_home().is_some() && is_read_here {
+        return Box::pin(home::run(app, args, point)).await;
+    }
+    match app.cluster()? {
+        Some(cluster) => Box::pin(cluster::run(app, &cluster, args, point)).await,
+        None => Box::pin(home::run(app, args, point)).await,
+    }
+}

@@ -1,0 +1,226 @@
+//! Shows what a restore would do: the answer to `--dry-run`, in a home and in a cluster.
+
+use serde::Serialize;
+use tresor_proto::v1::{DiskPlan, RestorePlan};
+
+use crate::app::App;
+use crate::human;
+use crate::screen::Answer;
+use crate::shown::some;
+
+#[derive(Serialize)]
+struct DiskPreview {
+    name: String,
+    path: String,
+    format: String,
+    size: u64,
+    exists: bool,
+    bytes_data: u64,
+    bytes_fetched: u64,
+    requests: u64,
+    packs: u64,
+    /// `new`, `replace`, `clone` or `in place`.
+    way: String,
+    bytes_needed: u64,
+    /// None if the file system does not say.
+    bytes_free: Option<u64>,
+    /// None if the worker is of an earlier version.
+    bytes_written: Option<u64>,
+}
+
+#[derive(Serialize)]
+pub(super) struct PreviewShown {
+    #[serde(skip)]
+    time: String,
+    #[serde(skip)]
+    starts_now: bool,
+    point: String,
+    item: String,
+    dry_run: bool,
+    disks: Vec<DiskPreview>,
+    /// None if that is unknown.
+    seconds: Option<u64>,
+    /// Why it would not begin.
+    refused: Option<String>,
+    hint: Option<String>,
+    warnings: Vec<String>,
+}
+
+/// Of which point the plan is.
+pub(super) struct Of {
+    pub(super) point: String,
+    pub(super) item: String,
+    /// When it was made, in the zone of its policy.
+    pub(super) time: String,
+    /// A machine runs on the disks before they are complete.
+    pub(super) starts_now: bool,
+}
+
+fn disk(disk: DiskPlan) -> DiskPreview {
+    DiskPreview {
+        name: disk.name,
+        path: disk.path,
+        format: disk.format,
+        size: disk.size,
+        exists: disk.exists,
+        bytes_data: disk.bytes_data,
+        bytes_fetched: disk.bytes_fetched,
+        requests: disk.requests,
+        packs: disk.packs,
+        way: disk.way,
+        bytes_needed: disk.bytes_needed,
+        bytes_free: disk.bytes_free,
+        bytes_written: disk.bytes_written,
+    }
+}
+
+/// Answers with a plan.
+pub(super) fn answer(app: &App, of: Of, plan: RestorePlan) -> Answer {
+    let shown = PreviewShown::new(of, plan);
+    app.screen.answer(&shown, || shown.text())
+}
+
+impl PreviewShown {
+    pub(super) fn new(of: Of, plan: RestorePlan) -> Self {
+        Self {
+            time: of.time,
+            starts_now: of.starts_now,
+            point: of.point,
+            item: of.item,
+            dry_run: true,
+            disks: plan.disks.into_iter().map(disk).collect(),
+            seconds: Some(plan.seconds).filter(|seconds| *seconds > 0),
+            refused: some(plan.refused),
+            hint: some(plan.hint),
+            warnings: plan.warnings,
+        }
+    }
+
+    /// For people.
+    pub(super) fn text(&self) -> String {
+        let mut text = format!(
+            "would restore {} as of {} (point {}):",
+            human::plain(&self.item),
+            self.time,
+            self.point
+        );
+        for disk in &self.disks {
+            let there = match (disk.exists, disk.way.as_str()) {
+                (false, _) => "",
+                (true, "clone") => ", which exists; it is whole until a changed clone takes its place",
+                (true, "in place") => ", which exists; it cannot boot until it is complete",
+                (true, _) => ", which exists",
+            };
+            let is_in_place = matches!(disk.way.as_str(), "clone" | "in place");
+            let writes = disk.bytes_written.filter(|_| is_in_place);
+            let writes = writes.map(|bytes| format!("; about {} to write", human::size(bytes)));
+            text.push_str(&format!(
+                "\n{} ({}, {} of data) as {} to {}{there}: {} in {} from {}{}",
+                human::plain(&disk.name),
+                human::size(disk.size),
+                human::size(disk.bytes_data),
+                disk.format,
+                human::plain(&disk.path),
+                human::size(disk.bytes_fetched),
+                human::many(disk.requests as usize, "request"),
+                human::many(disk.packs as usize, "pack"),
+                writes.unwrap_or_default(),
+            ));
+        }
+        if let Some(seconds) = self.seconds {
+            let took = human::elapsed(seconds * 1000);
+            text.push_str(&match self.starts_now {
+                true => {
+                    format!("\nthe machine would start at once, and its disks would be complete after about {took}")
+                }
+                false => format!("\nit would take about {took}"),
+            });
+        }
+        if let Some(refused) = &self.refused {
+            text.push_str(&format!("\nit would be refused: {}", human::plain(refused)));
+            if let Some(hint) = &self.hint {
+                text.push_str(&format!("\nhint: {}", human::plain(hint)));
+            }
+        }
+        for warning in &self.warnings {
+            text.push_str(&format!("\n{}", human::plain(warning)));
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown() -> PreviewShown {
+        PreviewShown {
+            time: String::from("2026-03-10T12:00:00Z"),
+            starts_now: false,
+            point: "ab".repeat(16),
+            item: String::from("web-03"),
+            dry_run: true,
+            disks: vec![DiskPreview {
+                name: String::from("vda"),
+                path: String::from("/t/vda.qcow2"),
+                format: String::from("qcow2"),
+                size: 20 << 30,
+                exists: true,
+                bytes_data: 3 << 30,
+                bytes_fetched: 1 << 30,
+                requests: 1234,
+                packs: 33,
+                way: String::from("replace"),
+                bytes_needed: 3 << 30,
+                bytes_free: None,
+                bytes_written: Some(3 << 30),
+            }],
+            seconds: None,
+            refused: None,
+            hint: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn the_text_of_a_dry_run() {
+        insta::assert_snapshot!(shown().text(), @"
+        would restore web-03 as of 2026-03-10T12:00:00Z (point abababababababababababababababab):
+        vda (20.0 GiB, 3.0 GiB of data) as qcow2 to /t/vda.qcow2, which exists: 1.0 GiB in 1 234 requests from 33 packs
+        ");
+    }
+
+    #[test]
+    fn a_restore_in_place_says_how_much_it_writes() {
+        let mut shown = shown();
+        shown.disks[0].way = String::from("in place");
+        shown.disks[0].bytes_written = Some(5 << 20);
+        let text = shown.text();
+        assert!(text.contains("it cannot boot until it is complete"), "{text}");
+        assert!(text.ends_with("from 33 packs; about 5.0 MiB to write"), "{text}");
+    }
+
+    #[test]
+    fn a_restore_that_would_not_begin_says_so() {
+        let shown = PreviewShown {
+            seconds: Some(61),
+            refused: Some(String::from(
+                "disk vda: /t/vda.qcow2 is in use: a QEMU process writes to it",
+            )),
+            hint: Some(String::from("stop the machine")),
+            warnings: vec![String::from("something is lost")],
+            ..shown()
+        };
+        let text = shown.text();
+        let last: Vec<&str> = text.lines().skip(2).collect();
+        assert_eq!(
+            last,
+            [
+                "it would take about 1 min 01 s",
+                "it would be refused: disk vda: /t/vda.qcow2 is in use: a QEMU process writes to it",
+                "hint: stop the machine",
+                "something is lost"
+            ]
+        );
+    }
+}

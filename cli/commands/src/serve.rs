@@ -1,0 +1,225 @@
+//! `tresor serve`, by this process or by a worker.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Serialize;
+use tokio::time::sleep;
+use tresor_proto::v1::{Job, StartServeRequest};
+use tresor_storage::manifest::Manifest;
+use tresor_vocabulary::ids::JobId;
+use tresor_worker::served::Here;
+
+use super::hosts::this_host;
+use super::job::{done, has_ended, put_off_text};
+use super::point::named_point;
+use super::shown::{ServedShown, some};
+use crate::app::App;
+use crate::args::ServeArgs;
+use crate::cluster::Cluster;
+use crate::embedded::Place;
+use crate::error::{CliError, Doing as _};
+use crate::human;
+use crate::screen::Answer;
+
+/// How often to look whether a worker serves.
+const LOOK: Duration = Duration::from_millis(500);
+/// How often to look whether somebody has cancelled the job of this process.
+const LOOK_FOR_END: Duration = Duration::from_secs(10);
+/// The word for a port with TLS.
+const TLS: &str = "tls";
+
+#[derive(Serialize)]
+struct ServeShown {
+    point: String,
+    item: Option<String>,
+    /// What keeps the point. None: nothing does.
+    job: Option<u64>,
+    /// None: this process serves.
+    worker: Option<String>,
+    disks: Vec<ServedShown>,
+}
+
+impl ServeShown {
+    /// Nothing but addresses, for scripts.
+    fn text(&self) -> String {
+        let addresses = self.disks.iter().map(|disk| human::plain(&disk.address));
+        addresses.collect::<Vec<_>>().join("\n")
+    }
+}
+
+pub async fn run(app: &App, args: &ServeArgs) -> Result<Answer, CliError> {
+    match app.cluster()? {
+        Some(cluster) if !cluster.is_of_home() => by_worker(app, &cluster, args).await,
+        node => here(app, node.as_ref(), args).await,
+    }
+}
+
+/// Has a worker serve, and answers as soon as it does.
+async fn by_worker(app: &App, cluster: &Cluster, args: &ServeArgs) -> Result<Answer, CliError> {
+    let doing = || format!("could not serve {}", human::plain(&args.point));
+    let host = match &args.worker {
+        Some(host) => host.clone(),
+        None => this_host(cluster).await?,
+    };
+    let request = StartServeRequest {
+        point: named_point(app, cluster, &args.point).await?,
+        host,
+        disks: args.disks.clone(),
+        listen: args.listen.clone().unwrap_or_default(),
+        ..Default::default()
+    };
+    let job = cluster.start_serve(request).await.doing(doing)?;
+    let job = wait(app, cluster, job).await.doing(doing)?;
+    let id = job.id;
+    app.screen.note(&format!(
+        "job {id} serves the point until you run `tresor job cancel {id}`"
+    ));
+    let shown = ServeShown {
+        point: job.point,
+        item: some(job.item),
+        job: Some(id),
+        worker: some(job.worker),
+        disks: job.served.into_iter().map(ServedShown::from).collect(),
+    };
+    Ok(app.screen.answer(&shown, || shown.text()))
+}
+
+/// Waits until the job's disks can be read. Cancels it if this command is interrupted before.
+async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, CliError> {
+    let (_signals, cancel) = app.signals()?;
+    let mut told = 0;
+    while job.served.is_empty() {
+        if has_ended(&job) {
+            return Ok(done(job)?);
+        }
+        if let Some(text) = put_off_text(&job, told) {
+            told = job.attempts.len();
+            app.screen.note(&text);
+        }
+        tokio::select! {
+            () = sleep(LOOK) => {}
+            () = cancel.cancelled() => {
+                cluster.end_job(job.id).await?;
+                return Err(CliError::Interrupted);
+            }
+        }
+        job = cluster.get_job(job.id).await?;
+    }
+    Ok(job)
+}
+
+/// Serves until somebody interrupts this process, or cancels the job that keeps the point.
+async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Answer, CliError> {
+    app.refuse(args.worker.is_some(), "--worker")?;
+    if args.listen.as_deref() == Some(TLS) {
+        return Err(CliError::usage_hint(
+            "a home serves at a Unix socket",
+            "to read a disk from another machine, forward the socket with `ssh -L`",
+        ));
+    }
+    let doing = || format!("could not serve {}", human::plain(&args.point));
+    let vault = app.open_for_reading("serve", None).await?;
+    let points = app.points(&vault).await?;
+    let point = &app.resolve(&points, &args.point)?.manifest;
+    let home = &app.settings.home.value;
+    let socket = args.listen.as_deref().map(Path::new);
+    let traces = home.join("traces");
+    let opened = Here::open(&vault.vault, point, &args.disks, socket, &traces);
+    let served = Box::pin(opened).await.doing(doing)?;
+    let (_signals, stop) = app.signals()?;
+    let job = keep(app, node, point).await;
+    let shown = ServeShown {
+        point: point.point.to_string(),
+        item: some(point.item_name.clone()),
+        job: job.as_ref().map(|job| job.id),
+        worker: None,
+        disks: served.disks.iter().cloned().map(ServedShown::from).collect(),
+    };
+    let answer = app.screen.answer(&shown, || shown.text());
+    app.screen
+        .print(&answer)
+        .map_err(CliError::file("write", "standard output"))?;
+    app.screen.note("serving; press Ctrl-C to end");
+
+    let worker = Place::of(home).worker();
+    let kept = job.as_ref().map(|job| (JobId(job.id), worker.as_path()));
+    let serving = Box::pin(served.serve(kept, stop.clone()));
+    let ended = tokio::select! {
+        served = serving => served.doing(doing),
+        () = cancelled(node, job.as_ref()) => {
+            app.screen.note("somebody has cancelled the job, so nothing keeps the point any more");
+            Ok(())
+        }
+    };
+    if let (Some(node), Some(job)) = (node, &job) {
+        // The next process that runs the node ends it otherwise.
+        let _ = node.cancel_job(job.id).await;
+    }
+    ended.map(|()| Answer::text(String::new()))
+}
+
+/// Starts the job that keeps a point as long as this process serves it. None: there is no node that could give the point up, or it does not answer.
+async fn keep(app: &App, node: Option<&Cluster>, point: &Manifest) -> Option<Job> {
+    let node = node?;
+    let asked = async {
+        let request = StartServeRequest {
+            point: point.point.to_string(),
+            host: this_host(node).await?,
+            ..Default::default()
+        };
+        Ok::<_, CliError>(node.start_serve(request).await?)
+    };
+    match asked.await {
+        Ok(job) => {
+            app.awaits(job.id);
+            Some(job)
+        }
+        Err(error) => {
+            // Whoever needs a disk now must not wait for a log that can be mended later.
+            app.screen.say(&format!(
+                "warning: the point may be given up while it is served: {}",
+                error.chain()
+            ));
+            None
+        }
+    }
+}
+
+/// Waits until somebody has cancelled the job. A node that does not answer has cancelled nothing.
+async fn cancelled(node: Option<&Cluster>, job: Option<&Job>) {
+    let (Some(node), Some(job)) = (node, job) else {
+        return std::future::pending().await;
+    };
+    loop {
+        sleep(LOOK_FOR_END).await;
+        if node.get_job(job.id).await.is_ok_and(|job| has_ended(&job)) {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_script_gets_one_address_in_each_line() {
+        let disk = |name: &str| ServedShown {
+            name: name.to_owned(),
+            size: 1 << 30,
+            address: format!("nbd+unix:///{name}?socket=/run/s"),
+        };
+        let shown = ServeShown {
+            point: String::from("ab"),
+            item: None,
+            job: Some(7),
+            worker: None,
+            disks: ["vda", "vdb"].map(disk).into(),
+        };
+        insta::assert_snapshot!(shown.text(), @r"
+        nbd+unix:///vda?socket=/run/s
+        nbd+unix:///vdb?socket=/run/s
+        ");
+    }
+}

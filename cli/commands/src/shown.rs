@@ -1,0 +1,62 @@
+//! Helpers to show a cluster's answers. An empty text on the wire means a missing one, which is null in `--json`.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use tresor_proto::v1::ServedDisk;
+use tresor_worker::served::Served;
+
+use crate::app::App;
+
+pub use tresor_coordinator::view::fields::some;
+
+/// Labels in the form that people type: `site=a,tier=gold`.
+pub fn labels(labels: &BTreeMap<String, String>) -> String {
+    let texts: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    texts.join(",")
+}
+
+/// A disk that clients can read, and where.
+#[derive(Debug, Serialize)]
+pub(crate) struct ServedShown {
+    pub name: String,
+    pub size: u64,
+    pub address: String,
+}
+
+impl From<ServedDisk> for ServedShown {
+    fn from(disk: ServedDisk) -> Self {
+        Self {
+            name: disk.name,
+            size: disk.size,
+            address: disk.address,
+        }
+    }
+}
+
+impl From<Served> for ServedShown {
+    fn from(disk: Served) -> Self {
+        Self {
+            name: disk.name,
+            size: disk.size,
+            address: disk.address,
+        }
+    }
+}
+
+/// How a worker read a disk of a machine, in brackets after other words. Empty for other disks.
+pub fn how_read(read: Option<&str>) -> String {
+    match read {
+        None => String::new(),
+        Some(read @ "changes") => format!(" ({read})"),
+        Some(why) => format!(" (all of it: {why})"),
+    }
+}
+
+/// Prints a note if the list is not complete.
+pub(crate) fn note_more(app: &App, more: bool, rows: usize) {
+    if more {
+        app.screen
+            .note(&format!("showing only the first {rows}; --limit 0 shows all"));
+    }
+}
