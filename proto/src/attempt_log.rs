@@ -6,32 +6,32 @@ use prost::Message as _;
 
 use crate::v1::AttemptLog;
 
-/// Largest log as it travels and is kept: an entry of the coordinators' log carries it.
+/// Largest compressed log, in bytes. One Raft log entry carries it.
 pub const PACKED_BYTES_MAX: usize = 16 << 10;
-/// Largest log before it is compressed, and after it was expanded.
+/// Largest uncompressed log, in bytes.
 pub const BYTES_MAX: usize = 64 << 10;
-/// Longest text of a line and of the summary's, bytes.
+/// Longest text of a line or of the summary, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1 << 10;
-/// A level that costs a millisecond for the largest log.
+/// The zstd level. It costs a millisecond for the largest log.
 const LEVEL: i32 = 9;
 
-/// Why a log is not taken.
+/// Why a log cannot be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// More than is kept.
+    /// The log exceeds a size limit.
     #[error("has at most {max} bytes {state}, not {bytes}")]
     TooLarge {
-        /// How many it has, at the least.
+        /// A lower bound of the actual size.
         bytes: usize,
-        /// How many there may be.
+        /// The limit that was exceeded.
         max: usize,
-        /// Compressed or not.
+        /// Says whether the compressed or the uncompressed size is meant.
         state: &'static str,
     },
-    /// It cannot be expanded, or compressed.
+    /// Compression or decompression failed.
     #[error("is no frame of zstd")]
     Frame(#[source] std::io::Error),
-    /// What was expanded is no log.
+    /// The decompressed bytes are not an `AttemptLog` message.
     #[error("is no log of an attempt")]
     Message(#[source] prost::DecodeError),
 }
@@ -43,7 +43,7 @@ fn check(bytes: usize, max: usize, state: &'static str) -> Result<(), LogError> 
     }
 }
 
-/// A log in the form that travels. If it is too large, the caller has to leave out lines.
+/// Encodes and compresses a log. If it is too large, the caller has to leave out lines.
 pub fn encode(log: &AttemptLog) -> Result<Vec<u8>, LogError> {
     let bytes = log.encode_to_vec();
     check(bytes.len(), BYTES_MAX, "before it is compressed")?;
@@ -52,7 +52,7 @@ pub fn encode(log: &AttemptLog) -> Result<Vec<u8>, LogError> {
     Ok(packed)
 }
 
-/// The log that travelled. Takes memory for [`BYTES_MAX`], whatever it says of itself.
+/// Decompresses and decodes a log. The output is capped at [`BYTES_MAX`], whatever size the frame declares.
 pub fn decode(packed: &[u8]) -> Result<AttemptLog, LogError> {
     check(packed.len(), PACKED_BYTES_MAX, "as it is sent")?;
     let mut bytes = Vec::new();

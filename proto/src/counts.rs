@@ -1,4 +1,4 @@
-//! Converts the counts of an attempt. A worker sends them in one message, and people get them in another.
+//! Converts an attempt's counters to and from their two messages: one from workers, and one for API clients.
 
 use tresor_vocabulary::counts::{Counts, Requests};
 
@@ -8,7 +8,7 @@ macro_rules! travels_as {
     ($($message:ident),*) => {$(
         impl From<Counts> for v1::$message {
             fn from(counts: Counts) -> Self {
-                // Neither conversion has a `..`, so the compiler asks for every new number.
+                // Neither conversion has a `..`, so the compiler demands every new counter.
                 Self {
                     bytes_read: counts.bytes_read,
                     bytes_new: counts.bytes_new,

@@ -1,49 +1,49 @@
-//! A vault's known damage, in the form that travels, that coordinators store, and that a vault's catalogue contains.
+//! A vault's known damage, as it is sent, stored by coordinators, and written to the vault's catalogue.
 //!
-//! A set has a limited size. If there is more damage, the nearest neighbours become one span, including what lies
-//! between them. So the set may name too much, but never too little. At worst a backup then stores something again.
+//! A set has a limited size. If there is more damage, the nearest spans are merged, including the gap between them.
+//! So the set may have false positives, but no false negatives. At worst a backup then stores some data again.
 
 use serde::{Deserialize, Serialize};
 
-/// Spans of a set: with thousands of damaged packs a vault needs another copy, not a longer list. Every lease of a backup carries it.
+/// Most spans in a set, which every backup lease carries. With thousands of damaged packs, a vault needs another copy, not a longer list.
 pub const SPANS_MAX: usize = 1024;
-/// Bytes of a span as it travels: its first and its last place.
+/// The encoded size of a span: its first and its last address.
 pub const SPAN_BYTES: usize = 2 * FrameAt::BYTES;
-/// Bytes of the largest set as it travels.
+/// The encoded size of the largest set.
 pub const DAMAGE_BYTES_MAX: usize = SPANS_MAX * SPAN_BYTES;
 
-/// Where a frame begins. Frames are sorted by the writer of their pack, by session, and then by place.
+/// The address of a frame. Addresses sort by the pack's writer (cluster, session, part), then by pack and offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FrameAt {
-    /// The cluster (or home) of the writer.
+    /// The writer's cluster or standalone node.
     pub cluster: u64,
-    /// Its session.
+    /// The write session.
     pub session: u64,
-    /// Its process's share.
+    /// The part of the session: the packs that one process writes.
     pub part: u64,
     /// The pack's number among those of the writer.
     pub pack: u32,
-    /// Bytes from the pack's beginning.
+    /// The byte offset in the pack.
     pub offset: u32,
 }
 
-/// All places from one to another, both among them.
+/// An inclusive range of frame addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Span {
-    /// The first.
+    /// The lowest address in the span.
     pub first: FrameAt,
-    /// The last; not before the first.
+    /// The highest address in the span; not before `first`.
     pub last: FrameAt,
 }
 
-/// Bytes that are no set of damaged places.
+/// The bytes are not a valid encoded damage set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "is no set of damaged places: at most {SPANS_MAX} spans of {SPAN_BYTES} bytes, none of which ends before it begins"
 )]
 pub struct NoDamage;
 
-/// A bounded set of damaged places.
+/// A bounded set of damaged frame addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Damage {
     /// Ascending, without overlaps.
@@ -79,12 +79,12 @@ impl FrameAt {
 }
 
 impl Span {
-    /// One frame.
+    /// The span of a single frame.
     pub fn of_frame(at: FrameAt) -> Self {
         Self { first: at, last: at }
     }
 
-    /// All packs from that of one place to that of another, whole.
+    /// The span of all whole packs from that of `first` to that of `last`.
     pub fn of_packs(first: FrameAt, last: FrameAt) -> Self {
         Self {
             first: FrameAt { offset: 0, ..first },
@@ -95,12 +95,12 @@ impl Span {
         }
     }
 
-    /// Whether this is one frame or one pack, and does not include what lies between two of them.
+    /// Whether this span is exactly one frame or one pack, and thus not the result of a merge.
     fn is_exact(&self) -> bool {
         self.first == self.last || *self == Self::of_packs(self.first, self.first)
     }
 
-    /// How much lies between this and the next one: what differs first, and by how much.
+    /// The distance to the next span: the most significant field that differs, and by how much.
     fn gap(&self, next: &Self) -> (u8, u64) {
         let (a, b) = (self.last, next.first);
         let numbers = [
@@ -136,7 +136,7 @@ impl Damage {
         self.spans.is_empty()
     }
 
-    /// Its spans, ascending.
+    /// The spans, ascending and without overlaps.
     pub fn spans(&self) -> &[Span] {
         &self.spans
     }
@@ -146,7 +146,7 @@ impl Damage {
         self.spans.iter().all(Span::is_exact)
     }
 
-    /// Whether what lies there is not to be relied on.
+    /// Whether this frame must be treated as damaged. Merged spans may give false positives.
     pub fn has(&self, at: FrameAt) -> bool {
         self.span_of(at).is_some()
     }
@@ -156,19 +156,19 @@ impl Damage {
         self.span_of(at).is_some_and(Span::is_exact)
     }
 
-    /// Whether all of another set is in this one.
+    /// Whether this set is a superset of `other`.
     pub fn covers(&self, other: &Self) -> bool {
         let is_inside = |span: &Span| self.span_of(span.first).is_some_and(|ours| span.last <= ours.last);
         other.spans.iter().all(is_inside)
     }
 
-    /// What is in this set or the other.
+    /// The union of both sets.
     #[must_use]
     pub fn with(&self, other: &Self) -> Self {
         self.spans.iter().chain(&other.spans).copied().collect()
     }
 
-    /// The same damage in at most this number of spans (at least one). The nearest neighbours become one span, including what lies between them.
+    /// Reduces the set to at most `spans_max` spans (at least one), by merging the nearest neighbours and the gaps between them.
     #[must_use]
     pub fn within(self, spans_max: usize) -> Self {
         let surplus = self.spans.len().saturating_sub(spans_max.max(1));
@@ -191,13 +191,13 @@ impl Damage {
         Self { spans }
     }
 
-    /// As it travels: the spans in order, of each the first and the last place, of each the numbers in order, big-endian.
+    /// Encodes the spans in order, each as its first and last address. An address is its fields in order, big-endian.
     pub fn to_bytes(&self) -> Vec<u8> {
         let places = self.spans.iter().flat_map(|span| [span.first, span.last]);
         places.flat_map(FrameAt::to_bytes).collect()
     }
 
-    /// Reads what travelled; nothing is an empty set.
+    /// Decodes the output of `to_bytes`. Empty input gives an empty set.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, NoDamage> {
         if bytes.len() > DAMAGE_BYTES_MAX || !bytes.len().is_multiple_of(SPAN_BYTES) {
             return Err(NoDamage);

@@ -4,12 +4,11 @@ use tresor_vocabulary::failure::Kind;
 
 use crate::v1::FailRequest;
 
-/// The word of [`Kind::Lost`] here: a worker says of itself that it is stopping. The coordinator takes that as if the worker
-/// were not heard of any more, and knows it sooner.
+/// The wire name of [`Kind::Lost`]: the worker reports that it is stopping. The coordinator treats it as unreachable, without waiting for a timeout.
 const STOPPING: &str = "stopping";
 
 impl FailRequest {
-    /// The word of a kind.
+    /// The wire name of an error kind.
     pub fn word_of(kind: Kind) -> &'static str {
         match kind {
             Kind::Lost => STOPPING,
@@ -17,7 +16,7 @@ impl FailRequest {
         }
     }
 
-    /// The kind. A word that this version does not know is a defect of one of both programs.
+    /// The reported error kind. An unknown name counts as a bug in one of the two programs.
     pub fn kind(&self) -> Kind {
         match (self.kind.as_str(), Kind::of(&self.kind)) {
             (STOPPING, _) => Kind::Lost,

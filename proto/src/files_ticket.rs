@@ -1,7 +1,7 @@
-//! Tickets with which a caller reads files of a point from the worker that has opened it.
+//! Tickets for file-level restore. A caller presents one to the worker that has opened the point.
 //!
-//! The coordinator gives a ticket to whoever may restore, and nothing is written down for it. Coordinator and worker have a secret for each such job. So the worker knows a
-//! true ticket, and who got it.
+//! The coordinator issues a ticket to any caller who may restore, and stores nothing for it. Coordinator and worker share a secret for each such job.
+//! With it, the worker authenticates the ticket and its holder's name.
 //!
 //! ```text
 //! expires u64 BE, milliseconds since 1970 · HMAC-SHA-256 of all but itself, 32 B · who, UTF-8
@@ -9,27 +9,27 @@
 
 use aws_lc_rs::hmac;
 
-/// Longest name of who has a ticket, bytes.
+/// Longest name of a ticket's holder, in bytes.
 const BY_MAX: usize = 1024;
 const TAG: usize = 32;
 
-/// Why somebody gets no files.
+/// Why a ticket is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
-    /// Nobody with the secret has sealed it for this job.
+    /// The ticket is malformed, or was not signed with this job's secret.
     #[error("this ticket is not for this point")]
     Foreign,
-    /// Its time is over.
+    /// The ticket's expiry time has passed.
     #[error("this ticket has expired; ask for another one, and check the clocks of coordinator and worker")]
     Expired,
 }
 
-/// What a ticket says.
+/// The signed contents of a ticket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ticket {
-    /// Until when it counts, milliseconds since 1970.
+    /// The expiry time, in Unix milliseconds.
     pub expires_ms: u64,
-    /// Who got it, as the audit trail names them.
+    /// The holder, as the audit trail names them.
     pub by: String,
 }
 
@@ -38,7 +38,7 @@ fn signed(expires: &[u8], by: &[u8]) -> Vec<u8> {
 }
 
 impl Ticket {
-    /// The ticket as it travels.
+    /// Encodes the ticket and signs it with the job's secret.
     pub fn seal(&self, secret: &[u8; 32]) -> Vec<u8> {
         let expires = self.expires_ms.to_be_bytes();
         let by = &self.by.as_bytes()[..self.by.floor_char_boundary(BY_MAX)];
@@ -47,10 +47,7 @@ impl Ticket {
         [expires.as_slice(), tag.as_ref(), by].concat()
     }
 
-    /// Reads a ticket that somebody shows now.
-    ///
-    /// # Errors
-    /// [`TicketError`], when it is not one, is for another job, or has expired.
+    /// Verifies and decodes a ticket. Fails if it is malformed, is for another job, or has expired.
     pub fn open(secret: &[u8; 32], bytes: &[u8], now_ms: u64) -> Result<Self, TicketError> {
         let (expires, rest) = bytes.split_first_chunk::<8>().ok_or(TicketError::Foreign)?;
         let (tag, by) = rest.split_first_chunk::<TAG>().ok_or(TicketError::Foreign)?;

@@ -1,8 +1,8 @@
-//! The messages between coordinators, workers and programs, and how two processes prove to each other who they are.
+//! The gRPC messages between coordinators, workers and API clients, and their mutual authentication.
 //!
-//! `proto/tresor/v1/admin.proto` has the calls of people and programs, `agent.proto` those of workers, and `join.proto`
+//! `proto/tresor/v1/admin.proto` has the calls of API clients, `agent.proto` those of workers, and `join.proto`
 //! those of a new node. `peer.proto` is for coordinators among themselves, `slots.proto`, `parts.proto` and `objects.proto` for workers
-//! among themselves. [`tls`] proves who is who, [`damage`] lists what nobody may rely on, and [`points`] chooses what is restored.
+//! among themselves. [`tls`] authenticates peers, [`damage`] lists damaged frames, and [`points`] chooses the point to restore.
 //!
 //! **Versions.** A field keeps its meaning and its number for ever. New fields mean nothing where they are missing. A
 //! coordinator works with workers that are one minor version older or newer.
@@ -23,7 +23,7 @@ pub mod tls;
 pub mod token;
 pub mod trace;
 
-/// A text of a message; none where it is empty.
+/// Maps an empty protobuf string to `None`.
 pub fn some(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
@@ -40,10 +40,10 @@ pub fn some(text: String) -> Option<String> {
 pub mod v1 {
     tonic::include_proto!("tresor.v1");
 
-    /// All of it as a descriptor set, for reflection.
+    /// The package's file descriptor set, for gRPC reflection.
     pub const DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("tresor.v1");
-    /// The definition of what people and programs may call, as it was written.
+    /// The source of `admin.proto`, which defines the public API.
     pub const ADMIN: &str = include_str!("../proto/tresor/v1/admin.proto");
-    /// What it takes from the definition of what workers call.
+    /// The source of `agent.proto`, the workers' API, which `admin.proto` imports.
     pub const AGENT: &str = include_str!("../proto/tresor/v1/agent.proto");
 }

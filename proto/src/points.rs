@@ -1,25 +1,22 @@
-//! Which point of an item is restored if nobody names one: the newest in which nobody has found damage.
+//! Chooses the default point for a restore: the item's newest point without known damage.
 //!
 //! The command line and the web console choose in this way. A restore of a damaged point would fail, maybe after hours.
 
 use crate::v1::{ListPointsRequest, ListPointsResponse, Point};
 
-/// Points that are looked through at a time.
+/// The page size for listing points.
 const POINTS: u32 = 100;
 
-/// A choice among the points of an item.
+/// The chosen point, and the damaged points that were skipped.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Chosen {
-    /// The point; none, if the item has only damaged ones, or none at all.
+    /// `None` if the item has no undamaged point.
     pub point: Option<Point>,
     /// Newer points, which are damaged. The newest comes first.
     pub passed_over: Vec<Point>,
 }
 
-/// Chooses a point of the item with this id. `list` asks a coordinator, which names the newest points first.
-///
-/// # Errors
-/// Those of `list`.
+/// Chooses a point of the item with this id. `list` fetches a page from a coordinator, newest points first. Its errors are passed on.
 pub async fn newest_whole<E, F>(item: &str, list: impl Fn(ListPointsRequest) -> F) -> Result<Chosen, E>
 where
     F: Future<Output = Result<ListPointsResponse, E>>,

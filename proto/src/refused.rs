@@ -6,15 +6,15 @@ use tresor_vocabulary::failure::Kind;
 
 use crate::v1::ErrorInfo;
 
-/// Largest details that are read: an answer of a few sentences.
+/// Largest status details that are decoded, in bytes. Ours have a few sentences.
 const DETAILS_MAX: usize = 64 << 10;
 
 impl ErrorInfo {
-    /// The kind of a commit that was refused because index slots were granted again. The worker asks those slots again,
+    /// The kind of a commit that was refused because index slots were reassigned. The worker queries those slots again,
     /// and commits under the same lease.
     pub const MOVED: &'static str = "moved";
 
-    /// The status that says so, with a message for people. The code follows from the kind.
+    /// Wraps this error in a gRPC status with a human-readable message. The kind determines the code.
     pub fn into_status(self, message: impl Into<String>) -> Status {
         let code = match self.kind.as_str() {
             Self::MOVED => Code::FailedPrecondition,
@@ -23,12 +23,12 @@ impl ErrorInfo {
         Status::with_details(code, message, self.encode_to_vec().into())
     }
 
-    /// What helps. A word that a later version uses is one for an upgrade.
+    /// The error kind. An unknown name, as from a later version, maps to `Kind::Unsupported`.
     pub fn kind(&self) -> Kind {
         Kind::of(&self.kind).unwrap_or(Kind::Unsupported)
     }
 
-    /// What a status says beyond its code and message. None if somebody else sent it, such as a proxy or the client's own side.
+    /// Decodes a status's details. `None` if the status did not come from Tresor, but from a proxy or the client's own transport, for example.
     pub fn of(status: &Status) -> Option<Self> {
         let details = status.details();
         if details.is_empty() || details.len() > DETAILS_MAX {
@@ -38,7 +38,7 @@ impl ErrorInfo {
     }
 }
 
-/// The code that says the nearest to a kind in gRPC's words.
+/// The gRPC code closest to an error kind.
 fn code_of(kind: Kind) -> Code {
     match kind {
         Kind::Retry | Kind::Lost | Kind::Cancelled => Code::Unavailable,

@@ -1,4 +1,4 @@
-//! This process's clocks, and the cluster's time that follows from them.
+//! This process's clocks, and the cluster time derived from them.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -6,21 +6,20 @@ use std::time::Instant;
 use crate::state::State;
 use crate::state::entry::Time;
 
-/// The clocks of this process.
 pub trait Clock: Send + Sync {
-    /// Milliseconds since some moment before the first call: what [`Presence`](crate::lead::presence::Presence) counts in.
+    /// Milliseconds since some moment before the first call. [`Presence`](crate::lead::presence::Presence) uses this time base.
     fn monotonic_ms(&self) -> u64;
 
-    /// The wall clock. It is for people, and decides how long a token is valid. The node stamps the log's entries.
+    /// The wall clock, for display and for token expiry. Log entries get their timestamps from the node instead.
     fn wall(&self) -> Time;
 
-    /// Whether this is the node of a home. Its wall clock is the only one, so nobody has to confirm it, and late items follow it at once.
+    /// Whether the node runs in standalone mode. Its wall clock is then the only one: it needs no confirmation, and overdue items follow it at once.
     fn is_of_home(&self) -> bool {
         false
     }
 
-    /// The cluster's present time, roughly. It is the stamp of the newest entry, or the wall clock if that is later,
-    /// because there may be no recent entry. While a person is asked about the clock, only stamps count.
+    /// Approximates the cluster time: the later of the newest entry's timestamp and the wall clock, because there may be no recent entry.
+    /// While a cluster's clock alarm waits for confirmation, only the timestamp counts.
     fn now(&self, state: &State) -> Time {
         if state.marks().clock_is_doubted() && !self.is_of_home() {
             state.now()
@@ -30,16 +29,16 @@ pub trait Clock: Send + Sync {
     }
 }
 
-/// The monotonic clock of this process, milliseconds: what leases are counted with.
+/// The monotonic clock of this process, in milliseconds. Leases are timed with it.
 pub fn monotonic_ms() -> u64 {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The machine's clocks: the same as the node's.
+/// The host's clocks, which the node uses too.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock {
-    /// Whether this is the node of a home.
+    /// Whether the node runs in standalone mode.
     pub is_of_home: bool,
 }
 

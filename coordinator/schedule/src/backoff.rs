@@ -1,8 +1,8 @@
 //! Decides whether, when and where a failed attempt is tried again.
 //!
-//! Only the kind of the failure decides, never its text. Pauses double up to a limit. Each is drawn from the upper half of
-//! its span, so that jobs that failed together do not come back together ("equal jitter": M. Brooker, Exponential Backoff
-//! And Jitter, 2015). It follows from the job and the attempt, so a new leader waits as long as the old one would have.
+//! Only the kind of the failure decides, never its text. Delays double up to a limit. Each is drawn from the upper half of
+//! its range, so that jobs that failed together do not retry together ("equal jitter": M. Brooker, Exponential Backoff
+//! And Jitter, 2015). The jitter is derived from the job and the attempt, so a new leader waits as long as the old one would have.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tresor_vocabulary::pauses::Pauses;
 
 use super::draw;
 
-/// How a kind of failure is tried again; `None`: not at all.
+/// The retry rule for a kind of failure, or `None` if it is not retried.
 fn rule_of(kind: Kind) -> Option<Rule> {
     let rule = |attempts_max, first_s, longest_s, elsewhere_after| Rule {
         attempts_max,
@@ -25,9 +25,9 @@ fn rule_of(kind: Kind) -> Option<Rule> {
     match kind {
         // Half an hour to an hour in total, which is longer than most outages of a store. After a second failure, the worker itself may be the reason.
         Kind::Retry => Some(rule(8, 30, 30 * 60, 2)),
-        // The worker's machine may be down for long. If a job loses five workers, the job is the reason.
+        // The worker's host may be down for long. If a job loses five workers, the job is the reason.
         Kind::Lost => Some(rule(5, 5, 5 * 60, 1)),
-        // The machine may have moved to another host, an object may not be listed yet, or a mount is missing.
+        // The VM may have moved to another host, an object may not be listed yet, or a mount is missing.
         Kind::Missing => Some(rule(3, 60, 10 * 60, 1)),
         // Each worker has its own credentials, keys and paths.
         Kind::Denied => Some(rule(3, 60, 10 * 60, 1)),
@@ -37,7 +37,7 @@ fn rule_of(kind: Kind) -> Option<Rule> {
         Kind::Unsupported => Some(rule(3, 60, 10 * 60, 1)),
         // The holder finishes, or its lease runs out after 30 s.
         Kind::Fenced => Some(rule(6, 30, 10 * 60, u32::MAX)),
-        // People and sweeps make space, and both are slow. Perhaps only the worker's own disk is full.
+        // Operators and garbage collection free space, and both are slow. Perhaps only the worker's own disk is full.
         Kind::Full => Some(rule(4, 10 * 60, 60 * 60, 1)),
         // Try once more: the error may come from one worker's state.
         Kind::Bug => Some(rule(2, 60, 60, 1)),
@@ -46,24 +46,23 @@ fn rule_of(kind: Kind) -> Option<Rule> {
 }
 
 struct Rule {
-    /// Attempts in all, the first included.
+    /// Includes the first attempt.
     attempts_max: u32,
-    /// The spans that delays are drawn from.
     pauses: Pauses,
-    /// From this failure on another worker is preferred.
+    /// After this many failures, another worker is preferred.
     elsewhere_after: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retry {
     pub at: Timestamp,
-    /// Whether on another worker than the last one, if any other can.
+    /// Whether to prefer another worker than the last one.
     pub elsewhere: bool,
 }
 
-/// When a job is tried again. `attempts` counts all attempts, and the last one failed at `failed_at`. `None` means that the job has failed for good.
+/// When to retry a job, or `None` if it has failed permanently. `attempts` counts all attempts, and the last one failed at `failed_at`.
 ///
-/// `seed` is the job's id. Attempts count whatever their kinds were, so that a job that fails in many ways ends too.
+/// `seed` is the job's id. Failures of all kinds count together, so that a job that fails in many ways ends too.
 pub fn retry_at(attempts: u32, failed_at: Timestamp, kind: Kind, seed: &[u8]) -> Option<Retry> {
     let rule = rule_of(kind)?;
     if attempts >= rule.attempts_max {

@@ -1,4 +1,4 @@
-//! Decides what is due for an item, what was missed, and when to look again.
+//! Decides which run of an item is due, which was missed, and when to check again.
 //!
 //! A calendar has occurrences, which are the same for all its items. Each item starts a little later by its own jitter. If it becomes due
 //! outside of the windows, it waits for the next one. So each item has one start for each occurrence, in the same order. These rules hold:
@@ -25,19 +25,18 @@ use super::recurrence::{Schedule, ScheduleError};
 use super::window::{OpenHours, Windows, WindowsError};
 use super::words::{span_text, span_words};
 
-/// Longest jitter: beyond a day, it is another schedule.
+/// Longest jitter. More than a day would amount to a different schedule.
 pub(crate) const JITTER_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// When a policy wants something done.
+/// When a policy's jobs start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Calendar {
-    /// When.
     pub schedule: Schedule,
-    /// The time zone whose clock schedule and windows follow, by its IANA name.
+    /// The IANA name of the time zone for the schedule and the windows.
     pub zone: String,
-    /// Each item starts a span below this later, in whole seconds; zero: all at once.
+    /// The exclusive upper bound of each item's start delay, in whole seconds. With zero, all items start at once.
     pub jitter: Duration,
-    /// When work may start; `None`: always.
+    /// The backup windows. With `None`, work may always start.
     pub windows: Option<Windows>,
 }
 
@@ -102,15 +101,15 @@ pub struct Due {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
-    /// Start it, and remember the occurrence as the one it last ran for. Look again afterwards.
+    /// Start the run, and record its occurrence as the item's last one. Check again afterwards.
     Start(Due),
-    /// Nothing before [`Due::at`]; look again then. The run that starts then may be for a newer occurrence.
+    /// Nothing is due before [`Due::at`]; check again then. The run that starts then may be for a newer occurrence.
     Wait(Due),
-    /// Nothing any more: the years that can be counted end.
+    /// No further run lies within the representable range of dates.
     Never,
 }
 
-/// A calendar ready to be asked. Shared by all items of a policy.
+/// A calendar compiled for queries. All items of a policy share it.
 #[derive(Debug, Clone)]
 pub struct Compiled {
     occurrences: Occurrences,
@@ -119,12 +118,11 @@ pub struct Compiled {
 }
 
 impl Compiled {
-    /// The zone whose clock is followed.
     pub fn zone(&self) -> &TimeZone {
         self.occurrences.zone()
     }
 
-    /// The first occurrence after `after`, itself excluded: without jitter and windows. See `Occurrences::next_after`.
+    /// The first occurrence strictly after `after`, ignoring jitter and windows. See `Occurrences::next_after`.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         self.occurrences.next_after(after)
     }
@@ -140,7 +138,7 @@ impl Compiled {
             .is_none_or(|hours| hours.is_open(self.zone(), at))
     }
 
-    /// Since when work may start at `at`; `None` where it may not. See [`OpenHours::open_since`].
+    /// When the window that contains `at` opened, or `None` if no window is open. See [`OpenHours::open_since`].
     pub fn open_since(&self, at: Timestamp) -> Option<Timestamp> {
         match &self.open_hours {
             Some(hours) => hours.open_since(self.zone(), at),
@@ -156,12 +154,12 @@ impl Compiled {
         }
     }
 
-    /// The span below which an item's start lies after an occurrence, if `next` is the next one.
+    /// The jitter for an occurrence, capped so that every start precedes `next`.
     pub(crate) fn jitter_before(&self, occurrence: Timestamp, next: Option<Timestamp>) -> SignedDuration {
         next.map_or(self.jitter, |next| self.jitter.min(next.duration_since(occurrence)))
     }
 
-    /// When an item starts for an occurrence, without the windows. The time follows from both, and is spread evenly over the jitter, before `next`.
+    /// An item's start time for an occurrence, ignoring windows. The delay is a hash of item and occurrence, uniform over the jitter, before `next`.
     fn start(&self, item: &[u8], occurrence: Timestamp, next: Option<Timestamp>) -> Timestamp {
         let below = self.jitter_before(occurrence, next).unsigned_abs();
         if below.is_zero() {
@@ -171,9 +169,7 @@ impl Compiled {
         occurrence.saturating_add(later).unwrap_or(occurrence)
     }
 
-    /// Where the calendar stands at `now`, for all its items.
-    ///
-    /// Cost: some twenty calls of [`Self::next_after`]; once per calendar and pass.
+    /// Evaluates the calendar at `now`, for all its items. This costs some twenty calls of [`Self::next_after`], once per calendar and pass.
     pub fn standing(&self, now: Timestamp) -> Standing<'_> {
         let just_before = |at: Timestamp| at.checked_sub(SignedDuration::from_nanos(1)).ok();
         let newest = self.newest_at(now);
@@ -190,12 +186,12 @@ impl Compiled {
     }
 }
 
-/// A calendar at one moment: what all its items share, worked out once.
+/// A calendar evaluated at one moment: the values that all its items share.
 #[derive(Debug, Clone)]
 pub struct Standing<'c> {
     calendar: &'c Compiled,
     now: Timestamp,
-    /// When work may start, from now on.
+    /// The earliest time from `now` on at which work may start.
     opens: Option<Timestamp>,
     /// The occurrence before `newest`.
     before: Option<Timestamp>,
@@ -224,7 +220,7 @@ impl Standing<'_> {
 
     /// The overdue run, if there is one: the newest occurrence whose start has passed. None if the item ran for it, or if the calendar did not count then.
     ///
-    /// Its `at` is in the future only while the windows are closed: then it waits for the opening.
+    /// Its `at` is in the future only while the windows are closed. The run then waits for the next window.
     pub fn missed(&self, item: &[u8], last_run: Option<Timestamp>, since: Timestamp) -> Option<Due> {
         let newest = self.newest?;
         // In most passes, most items have run for the newest occurrence, and this is all that they need.

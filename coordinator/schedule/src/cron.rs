@@ -1,13 +1,13 @@
 //! Cron lines with five fields: minute, hour, day of the month, month, weekday.
 //!
-//! croner reads the line and knows its days, with the usual additions. These are names (`mon`, `jan`), `L` for the last
+//! The croner crate parses the line and matches its days, with the usual extensions. These are names (`mon`, `jan`), `L` for the last
 //! day, `15W` for the working day nearest to the 15th, and `mon#1` for the first Monday. If a line names days of the
 //! month and weekdays, it runs on either. With a `+` before the weekdays, a day has to match both.
 //!
-//! Since Vixie's version, cron also wants both if one of these fields begins with `*`: `0 4 */2 * mon` means the Mondays with an
-//! odd date. Lines that people write mean the same here. `CronLine::with_the_rule_of_cron` adds their `+` before they are saved.
-//! A saved line without it runs on either, because earlier versions read it so, and no policy should run less often by itself.
-//! croner does not handle changes of the clock. It skips a time in a gap unless the line has exactly one time, runs others twice
+//! Vixie cron also requires both if one of these fields begins with `*`: `0 4 */2 * mon` means the Mondays with an odd date.
+//! New lines mean the same here: `CronLine::with_the_rule_of_cron` adds their `+` before they are saved.
+//! A saved line without it runs on either, because earlier versions read it so, and an upgrade must not make a policy run less often.
+//! croner does not handle DST changes. It skips a time in a gap unless the line has exactly one time, runs others twice
 //! in a fold, and gives up at a gap of more than two hours. [`crate::occurrence`] has one rule for all schedules.
 
 use std::fmt;
@@ -19,14 +19,14 @@ use serde::{Deserialize, Serialize};
 
 use super::words::{BadField, DAY_MINUTES, listed};
 
-/// Longest line kept, bytes: every minute written out has 170.
+/// Longest accepted line, in bytes. A list of all 60 minutes has 170.
 const LINE_BYTES_MAX: usize = 256;
-/// Most times of a line that are listed when it is said in words.
+/// Most times that a line's description lists one by one.
 const TIMES_LISTED_MAX: usize = 6;
 /// Shown with every refused cron line.
 const EXAMPLE: &str = "cron 0 2 * * 1-5";
 
-/// The five fields: name, what may stand in it.
+/// The name and the allowed values of each of the five fields.
 const FIELDS: [(&str, &str); 5] = [
     (
         "minute of the cron line",
@@ -50,7 +50,7 @@ const FIELDS: [(&str, &str); 5] = [
     ),
 ];
 
-/// A line with five fields that croner can read. A stored line is read again before use.
+/// A five-field line that croner can parse. A stored line is parsed again before use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CronLine(String);
 
@@ -60,7 +60,7 @@ impl CronLine {
         &self.0
     }
 
-    /// The line that says what cron does on this one: see the head of this file.
+    /// Adds the `+` that gives this line Vixie cron's meaning; see the module documentation.
     #[must_use]
     pub(crate) fn with_the_rule_of_cron(self) -> Self {
         let fields: Vec<&str> = self.0.split(' ').collect();
@@ -76,7 +76,7 @@ impl CronLine {
         }
     }
 
-    /// Reads the fields into times and days.
+    /// Parses the fields into times and days.
     pub fn rule(&self) -> Result<CronRule, BadField> {
         let pattern = read(&self.0)?.pattern;
         let hours: Vec<u16> = (0..24)
@@ -96,7 +96,7 @@ impl CronLine {
         })
     }
 
-    /// The line in words: `at 02:00 and 14:00, on Monday`. The days are said by croner.
+    /// The line in words: `at 02:00 and 14:00, on Monday`. croner describes the days.
     pub fn words(&self) -> String {
         let by_line = || format!("by the cron line `{}`", self.0);
         let Ok(rule) = self.rule() else {
@@ -113,11 +113,11 @@ impl CronLine {
 }
 
 pub struct CronRule {
-    /// Whether all 24 hours are named: such a line means hours that pass, not times of day.
+    /// Whether the line names all 24 hours. Such a line runs in every elapsed hour, not at fixed times of day.
     pub(crate) every_hour: bool,
     /// Minutes of the day, ascending.
     pub times: Vec<u16>,
-    /// Which days: asked with [`CronPattern::day_match`].
+    /// Matches days, with [`CronPattern::day_match`].
     pub pattern: CronPattern,
 }
 

@@ -1,10 +1,8 @@
-//! Numbers that look random but are the same on every machine. They spread work without storing anything.
+//! Deterministic pseudo-random numbers, the same on every host. They spread work without storing anything.
 
 use std::time::Duration;
 
-/// Draws whole milliseconds from `0..below`, evenly. The result follows from the purpose, a number and the bytes of a name.
-///
-/// A hash instead of a generator: there is no state, so a new leader draws what the old one drew.
+/// Draws whole milliseconds uniformly from `0..below`, by hashing the other arguments. There is no state, so a new leader draws the same value.
 pub(crate) fn span(purpose: &'static str, number: i128, name: &[u8], below: Duration) -> Duration {
     let mut hasher = blake3::Hasher::new();
     // Values of fixed length come first and the name last, so that no two triples give the same bytes.

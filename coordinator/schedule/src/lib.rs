@@ -1,8 +1,8 @@
-//! Decides when something is due, and which points stay. These are pure values and functions that take `now`.
+//! Schedules and retention: when a job is due, and which points are kept. These are pure values and functions that take `now`.
 //!
-//! Nothing here reads a clock, a store or the state. Only compiling a policy's calendar reads the machine's time zone
-//! database (`zone`). So only the leader compiles calendars, and puts exact moments into commands. Applying a command
-//! never depends on the machine's version of that database.
+//! Nothing here reads a clock, a store or the state. Only compiling a policy's calendar reads the host's time zone
+//! database (`zone`). So only the leader compiles calendars, and puts exact instants into commands. Applying a command
+//! never depends on the host's version of that database.
 //!
 //! In reading order:
 //! - `recurrence`: a schedule as people write it (`daily 02:00`), with `cron`, and `words` for parts of the text;
@@ -11,7 +11,7 @@
 //! - `calendar`: all of these with jitter: what is due for an item now, what was missed, and when to look again;
 //! - `backoff`: whether, when and where a failed attempt is tried again;
 //! - `retention`: which points stay and why;
-//! - [`preview`]: what a policy would do, shown before it does.
+//! - [`preview`]: a dry run of a policy.
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod backoff;

@@ -28,14 +28,13 @@ use super::words::{BadField, TimeOfDay};
 
 /// How far ahead to look for a day. The 29th of February comes on a given weekday every 28 years, and after 40 years around a century without a leap day.
 const SEARCH_YEARS: i16 = 40;
-/// Where the newest occurrence is looked for first: for the densest schedules that is enough.
+/// The first look-back distance in the search for the newest occurrence. It suffices for the densest schedules.
 const LOOK_BACK: SignedDuration = SignedDuration::from_secs(64);
-/// How much further each look goes.
 const LOOK_BACK_FACTOR: i32 = 8;
 /// The longest look back; see [`SEARCH_YEARS`].
 const LOOK_BACK_MAX: SignedDuration = SignedDuration::from_hours(24 * 366 * SEARCH_YEARS as i64);
 
-/// A schedule ready to be asked: made once for a policy, asked in about a microsecond.
+/// A compiled schedule. It is built once per policy, and a query takes about a microsecond.
 #[derive(Debug, Clone)]
 pub(crate) struct Occurrences {
     zone: TimeZone,
@@ -52,7 +51,7 @@ enum Rule {
         days: Days,
         /// Ascending, at least one.
         times: Vec<Time>,
-        /// The second rule of this file, else the first.
+        /// Selects rule 2 (hours) of the module documentation instead of rule 1.
         hours_that_pass: bool,
     },
 }
@@ -60,10 +59,10 @@ enum Rule {
 #[derive(Debug, Clone)]
 enum Days {
     All,
-    /// By days since Monday.
+    /// Indexed by days since Monday.
     OfWeek([bool; 7]),
     OfMonth {
-        /// By number; 0 is not used.
+        /// Indexed by day of the month; 0 is not used.
         days: [bool; 32],
         last: bool,
     },
@@ -96,7 +95,7 @@ impl Days {
         }
     }
 
-    /// The first of its days that is `date` or later.
+    /// The first matching day on or after `date`.
     fn first_from(&self, mut date: Date) -> Option<Date> {
         let end = date.year().saturating_add(SEARCH_YEARS);
         while date.year() <= end {
@@ -129,10 +128,8 @@ fn clock_time(minutes: u16) -> Time {
 }
 
 impl Occurrences {
-    /// Makes a schedule ready. `anchor` is where `every` counts from, to the second; only its phase matters: it counts backwards as well.
-    ///
-    /// # Errors
-    /// For a cron line that cannot be read: one that came out of storage and was never checked.
+    /// Compiles a schedule. `every` counts from `anchor` in both directions, so only the anchor's phase matters, to the second.
+    /// Fails only for a stored cron line that was never validated and cannot be parsed.
     pub(crate) fn new(schedule: &Schedule, zone: TimeZone, anchor: Timestamp) -> Result<Self, BadField> {
         let clock = |days, times, hours_that_pass| Rule::Clock {
             days,
@@ -182,7 +179,6 @@ impl Occurrences {
         Ok(Self { zone, rule })
     }
 
-    /// The zone whose clock is followed.
     pub(crate) fn zone(&self) -> &TimeZone {
         &self.zone
     }
@@ -194,9 +190,9 @@ impl Occurrences {
         days.first_from(Date::constant(2000, 1, 1)).is_some()
     }
 
-    /// The first occurrence after `after`, itself excluded. `None` at the end of the years that can be counted.
+    /// The first occurrence strictly after `after`. `None` at the end of the representable range of dates.
     ///
-    /// Cost: about a microsecond; no text is read, no zone looked up, nothing allocated.
+    /// Cost: about a microsecond, without parsing, zone lookup or allocation.
     pub(crate) fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         match &self.rule {
             Rule::Every { anchor_ns, period_ns } => {
@@ -230,8 +226,7 @@ impl Occurrences {
             let periods = (at.as_nanosecond() - anchor_ns).div_euclid(*period_ns);
             return Timestamp::from_nanosecond(anchor_ns + periods * period_ns).ok();
         }
-        // `next_after` never becomes smaller when its argument grows. So look back further and further until there is
-        // an occurrence, and then find the newest one by halving.
+        // `next_after` is monotonic. So look back exponentially until there is an occurrence, then find the newest one by binary search.
         let mut look_back = LOOK_BACK;
         let mut newest = loop {
             let from = at.checked_sub(look_back).unwrap_or(Timestamp::MIN);
@@ -255,7 +250,7 @@ impl Occurrences {
         }
     }
 
-    /// What the schedule names on a clock that never changes.
+    /// The next scheduled civil time from `wall` on, ignoring DST changes.
     fn next_on_clock(&self, wall: DateTime, inclusive: bool) -> Option<DateTime> {
         let Rule::Clock { days, times, .. } = &self.rule else {
             return None;
@@ -270,7 +265,7 @@ impl Occurrences {
         Some(days.first_from(date.tomorrow().ok()?)?.to_datetime(*times.first()?))
     }
 
-    /// Goes from one change of the clock to the next: between two changes the clock is a line.
+    /// Walks from one offset transition to the next. Between two transitions, civil time is linear.
     fn next_hour_that_passes(&self, after: Timestamp) -> Option<Timestamp> {
         let mut offset = self.zone.to_offset(after);
         let mut wall = self.next_on_clock(offset.to_datetime(after), false)?;
@@ -289,7 +284,7 @@ impl Occurrences {
         }
     }
 
-    /// Whether an hour that is shown in part, before or after the gap, has its minute in the gap.
+    /// Whether the gap skips the scheduled minute of an hour that is only partly in the gap.
     fn skips_part_of_an_hour(&self, stopped: DateTime, resumed: DateTime) -> bool {
         if resumed <= stopped {
             return false;

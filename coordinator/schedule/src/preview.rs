@@ -15,23 +15,21 @@ const DENSITY_RUNS: usize = 1000;
 /// How much to simulate after every rule is full. Weekdays and dates combine anew for 28 years, and then repeat except at some centuries.
 const SIMULATED_YEARS: i64 = 28;
 
-/// A run to come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
     /// The occurrence of this run. If several wait for one opening, they are one run, for the newest.
     pub occurrence: Timestamp,
-    /// When the first item starts.
     pub starts_from: Timestamp,
-    /// Before this the last item starts; the same as `starts_from` without jitter.
+    /// The last item starts before this. Without jitter, it equals `starts_from`.
     pub starts_until: Timestamp,
 }
 
-/// How many points of an item the rules keep at most, if every run succeeds. Holds and `keep_until` come on top, and one more between a run and retention.
+/// The most points that retention keeps for an item, if every run succeeds.
+/// Legal holds and `keep_until` add to it, and so does one point between a run and its pruning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Holds {
-    /// At most so many.
     pub points_max: u64,
-    /// Whether a simulation found this number, until every rule was full and 28 years beyond. Otherwise no schedule exceeds it.
+    /// Whether the number was simulated, until 28 years after every rule was full. Otherwise it is an upper bound for any schedule.
     pub is_simulated: bool,
 }
 
@@ -68,7 +66,7 @@ pub fn holds(calendar: &Compiled, retention: &Retention, now: Timestamp) -> Hold
     })
 }
 
-/// Runs the calendar forward, if that takes few enough runs.
+/// Simulates the calendar. Returns `None` if that would take too many runs.
 fn simulated(calendar: &Compiled, retention: &Retention, now: Timestamp) -> Option<Holds> {
     let mut kept = Kept::new(retention);
     let mut points_max = 0;
@@ -98,7 +96,7 @@ fn simulated(calendar: &Compiled, retention: &Retention, now: Timestamp) -> Opti
 /// newest of its period until the next one of the same period comes.
 struct Kept {
     rules: Vec<KeptByRule>,
-    /// How many rules keep a point; no entry: none.
+    /// For each kept point, the number of rules that keep it.
     points: BTreeMap<Timestamp, u32>,
 }
 

@@ -1,4 +1,4 @@
-//! A schedule in the form that people write, as a value, and in words.
+//! A schedule's text syntax, its parsed value, and its description in words.
 //!
 //! ```text
 //! daily 02:00                   daily 02:00,14:30
@@ -25,45 +25,39 @@ use super::words::{
     weekdays_text, weekdays_words,
 };
 
-/// Shortest `every`: promised in the product's words, and thrice the time in which a lease is renewed.
+/// Shortest `every`. The product promises this value, and it is three times the lease renewal interval.
 pub(crate) const EVERY_MIN: Duration = Duration::from_secs(30);
-/// Longest `every`: what is rarer is said by weeks and months.
+/// Longest `every`. Rarer runs use weekly or monthly schedules.
 pub(crate) const EVERY_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
-/// Most times of day in one schedule: who wants more wants `hourly` or `every`.
+/// Most times of day in one schedule. Denser schedules use `hourly` or `every`.
 pub(crate) const TIMES_MAX: usize = 48;
 
-/// When something happens again and again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Schedule {
-    /// Every day at these times.
     Daily(BTreeSet<TimeOfDay>),
-    /// On these days of every week.
     Weekly {
         /// At least one.
         days: BTreeSet<Weekday>,
         /// At least one.
         times: BTreeSet<TimeOfDay>,
     },
-    /// On these days of every month.
     Monthly {
         /// At least one.
         days: BTreeSet<MonthDay>,
         /// At least one.
         times: BTreeSet<TimeOfDay>,
     },
-    /// In every hour, at these minutes of it.
+    /// Every hour, at these minutes.
     Hourly(BTreeSet<u8>),
-    /// Each time this much time has passed, counted from the anchor: whole seconds, from `EVERY_MIN` to `EVERY_MAX`.
+    /// A fixed interval, counted from the anchor: whole seconds, from `EVERY_MIN` to `EVERY_MAX`.
     Every(Duration),
     Cron(CronLine),
 }
 
-/// A day of a month.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MonthDay {
     /// From 1 to 31; in a shorter month, its last day.
     Day(u8),
-    /// The last day.
     Last,
 }
 
@@ -71,13 +65,12 @@ pub enum MonthDay {
 pub enum ScheduleError {
     #[error(transparent)]
     Field(#[from] BadField),
-    /// There is no day that it names.
     #[error("schedule `cron {0}` never fires: no day of the calendar matches its day, month and weekday")]
     NeverFires(String),
 }
 
 impl Schedule {
-    /// Checks what the text form guarantees, for values that came another way.
+    /// Runs the parser's checks on a value that was not parsed from text.
     pub fn validate(&self) -> Result<(), ScheduleError> {
         let times_of = match self {
             Self::Daily(times) => Some((times, "daily 02:00")),
@@ -122,7 +115,7 @@ impl Schedule {
         Ok(())
     }
 
-    /// Reads what a person wrote. A schedule that is kept already is read with [`FromStr`]: see `CronLine::with_the_rule_of_cron`.
+    /// Parses user input. Parse a saved schedule with [`FromStr`] instead: see `CronLine::with_the_rule_of_cron`.
     pub fn written(text: &str) -> Result<Self, ScheduleError> {
         let schedule = match text.parse()? {
             Self::Cron(line) => Self::Cron(line.with_the_rule_of_cron()),
@@ -251,7 +244,7 @@ fn read_minute(text: &str) -> Result<u8, BadField> {
         .ok_or_else(|| BadField::new("minute", text, MINUTE_RULE, "hourly :15"))
 }
 
-/// The words after the kind: exactly as many as the kind has.
+/// Splits the text after the schedule's kind into exactly `N` words.
 fn pieces<'t, const N: usize>(
     text: &str,
     rest: &'t str,

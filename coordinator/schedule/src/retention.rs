@@ -1,17 +1,17 @@
-//! Decides which recovery points of an item stay, and why.
+//! GFS retention: decides which recovery points of an item are kept, and why.
 //!
 //! A point stays if at least one rule keeps it:
 //! 1. **Periods** (the code calls them buckets). `hourly`, `daily`, `weekly`, `monthly` and `yearly` each keep the newest point of the last N hours, days, ISO weeks,
 //!    months or years that have a point. The policy's time zone counts. `last` keeps the newest N points. Empty periods do not count:
 //!    after a month of downtime, the last seven days are seven days with points. Several rules may keep a point, and all are named.
 //! 2. **Damage.** A damaged point is kept like any other, but does not fill its period. The next older points of the period stay, too, down to the first
-//!    undamaged one, and only that one counts. `last` also counts only undamaged points. So no finding ever makes a point expire, whether it is right or wrong.
-//! 3. **People.** A point stays while it is held, and until its `keep_until`.
+//!    undamaged one, and only that one counts. `last` also counts only undamaged points. So no verify error, true or false, makes a point expire.
+//! 3. **Holds.** A point stays while it is under legal hold, and until its `keep_until`.
 //! 4. **The newest** point stays, and so does the newest undamaged one, whatever the rules say.
 //! 5. **The future.** If a point is later than `now`, a clock was wrong. The point stays, and fills no period until its time comes.
 //!
-//! Without a policy everything stays. Tests check these facts: the order of the input does not matter. What a plan
-//! leaves, it leaves again. A larger number never expires more points. An item with a point always keeps one.
+//! Without a policy everything stays. Tests check these properties: the order of the input does not matter, and pruning is idempotent.
+//! A larger number never expires more points. An item with a point always keeps one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,24 +24,20 @@ use serde::{Deserialize, Serialize};
 
 use super::words::{BadField, listed};
 
-/// Most points that one rule may keep: a year of hours, and more than anybody looks through.
+/// Most points that one rule may keep. A year of hourly points fits.
 pub(crate) const COUNT_MAX: u32 = 10_000;
 const EXAMPLE: &str = "last 3, daily 7, weekly 4, monthly 12, yearly 2";
 
-/// How many points of each kind stay; 0: the rule keeps none.
+/// How many points each rule keeps; 0 disables the rule. Only periods that have a point count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Retention {
-    /// The newest ones, whenever they were made.
+    /// The newest points, whatever their age.
     pub last: u32,
-    /// Hours with a point.
     pub hourly: u32,
-    /// Days with a point.
     pub daily: u32,
-    /// ISO weeks, Monday to Sunday, with a point.
+    /// ISO weeks, Monday to Sunday.
     pub weekly: u32,
-    /// Months with a point.
     pub monthly: u32,
-    /// Years with a point.
     pub yearly: u32,
 }
 
@@ -70,7 +66,6 @@ pub enum RuleKind {
 }
 
 impl RuleKind {
-    /// All of them, the finest first.
     pub const ALL: [Self; 6] = [
         Self::Last,
         Self::Hourly,
@@ -80,7 +75,6 @@ impl RuleKind {
         Self::Yearly,
     ];
 
-    /// As it is written.
     pub fn name(self) -> &'static str {
         match self {
             Self::Last => "last",
@@ -98,7 +92,7 @@ impl RuleKind {
         let wall = offset.to_datetime(time);
         match self {
             Self::Last => None,
-            // The offset is a part of it. So if the clock shows an hour twice, these are two periods, because both hours passed.
+            // The bucket includes the UTC offset, so an hour that repeats at a DST change makes two periods.
             Self::Hourly => Some(Bucket::Hour(wall.date().at(wall.hour(), 0, 0, 0), offset)),
             Self::Daily => Some(Bucket::Day(wall.date())),
             Self::Weekly => {
@@ -111,10 +105,10 @@ impl RuleKind {
     }
 }
 
-/// A span of the calendar of which one point stays.
+/// A calendar period, of which retention keeps one point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bucket {
-    /// An hour, by its beginning; with the offset, since the clock can show it twice.
+    /// An hour, by its start and its UTC offset, because a DST change can repeat an hour.
     Hour(DateTime, Offset),
     Day(Date),
     /// An ISO week: year and number.
@@ -135,42 +129,39 @@ impl fmt::Display for Bucket {
     }
 }
 
-/// What retention looks at of a point.
+/// The attributes of a point that retention needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PointView<Id> {
-    /// Its id: breaks ties between points of one time.
+    /// Breaks ties between points with the same time.
     pub id: Id,
-    /// The moment that it shows.
+    /// The point in time that the backup captures.
     pub time: Timestamp,
     pub keep_until: Option<Timestamp>,
     pub held: bool,
     pub damaged: bool,
 }
 
-/// What keeps a point.
+/// Why a point is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reason {
-    /// The `nth` newest, from 1, of the `of` that `last` keeps.
+    /// The `nth` newest of the `of` points that `last` keeps.
     Last {
-        /// From 1; damaged ones are not counted.
+        /// Starts at 1, and skips damaged points.
         nth: u32,
-        /// As many are kept.
         of: u32,
-        /// A newer one in this place is damaged.
+        /// A newer point with the same `nth` is damaged.
         instead: bool,
     },
     /// The newest of its hour, day, week, month or year.
     Newest {
         bucket: Bucket,
-        /// A newer one in it is damaged.
+        /// A newer point in the bucket is damaged.
         instead: bool,
     },
     NewestOfItem,
     NewestSound,
     Held,
-    /// A person wants it until then.
     KeepUntil(Timestamp),
-    /// Its time has not come.
     InTheFuture,
     NoRetention,
 }
@@ -198,7 +189,7 @@ fn instead_of(instead: bool) -> &'static str {
 pub struct Verdict<Id> {
     pub id: Id,
     pub time: Timestamp,
-    /// Why it stays; nothing: it expires.
+    /// Why the point is kept. If this is empty, the point expires.
     pub reasons: Vec<Reason>,
 }
 
@@ -208,7 +199,7 @@ impl<Id> Verdict<Id> {
     }
 }
 
-/// Decides on all points of one item, newest first in the answer. `zone` is the zone whose days and weeks the rules mean.
+/// Decides on all points of one item, and returns the verdicts newest first. `zone` defines the days and weeks of the rules.
 ///
 /// Cost: sorting, and a few set entries per point.
 pub fn plan<Id: Copy + Ord>(
@@ -256,7 +247,7 @@ pub fn plan<Id: Copy + Ord>(
         .collect()
 }
 
-/// What keeps a point whatever the others are.
+/// The reasons to keep a point that do not depend on other points.
 fn own_reasons<Id>(point: &PointView<Id>, now: Timestamp) -> Vec<Reason> {
     let mut reasons = Vec::new();
     if point.held {
@@ -269,7 +260,7 @@ fn own_reasons<Id>(point: &PointView<Id>, now: Timestamp) -> Vec<Reason> {
     reasons
 }
 
-/// Which points one rule keeps: place and reason. They come newest first.
+/// The points that one rule keeps, as index and reason. `points` are sorted newest first.
 fn kept_by<Id>(rule: RuleKind, count: u32, zone: &TimeZone, points: &[PointView<Id>]) -> Vec<(usize, Reason)> {
     let count_reached = |counted: usize| u32::try_from(counted).unwrap_or(u32::MAX) >= count;
     let mut kept = Vec::new();
@@ -280,7 +271,7 @@ fn kept_by<Id>(rule: RuleKind, count: u32, zone: &TimeZone, points: &[PointView<
         if count_reached(counted.len()) {
             break;
         }
-        // Each place of `last` is a period, too, and the next undamaged point fills it.
+        // Each position of `last` acts as a period, which the next undamaged point fills.
         let bucket = rule.bucket(zone, point.time);
         let key = (nth, bucket);
         if counted.contains(&key) {
@@ -325,7 +316,7 @@ impl Retention {
         }
     }
 
-    /// The rules that keep something, with how many.
+    /// The enabled rules, with their counts.
     pub fn rules(&self) -> impl Iterator<Item = (RuleKind, u32)> + '_ {
         RuleKind::ALL
             .into_iter()
@@ -333,7 +324,7 @@ impl Retention {
             .filter(|(_, count)| *count > 0)
     }
 
-    /// Checks what the text form guarantees, for values that came another way.
+    /// Runs the parser's checks on a value that was not parsed from text.
     pub fn validate(&self) -> Result<(), RetentionError> {
         if let Some((rule, count)) = self.rules().find(|(_, count)| *count > COUNT_MAX) {
             return Err(RetentionError::TooMany {

@@ -27,7 +27,7 @@ pub struct Window {
     /// The days on which it opens; at least one.
     pub days: BTreeSet<Weekday>,
     pub opens: TimeOfDay,
-    /// When it closes, this time excluded; at or before `opens` it is of the next day. Midnight to midnight is the whole day; other equal times are refused.
+    /// The exclusive end. At or before `opens`, it is on the next day. Midnight to midnight is the whole day; other equal times are refused.
     pub closes: TimeOfDay,
 }
 
@@ -43,7 +43,6 @@ pub enum WindowsError {
         "there is no backup window, so no backup could ever start; name one, such as `{EXAMPLE}`, or leave windows out"
     )]
     NeverOpen,
-    /// More than anybody can read.
     #[error("{0} backup windows are too many; the most is {WINDOWS_MAX}")]
     TooMany(usize),
 }
@@ -107,7 +106,7 @@ impl FromStr for Window {
                 _ => time(closes)?,
             },
         };
-        // The text `00:00-00:00` could mean nothing as well as everything.
+        // The text `00:00-00:00` is ambiguous: it could mean never or always.
         if opens == closes {
             return Err(wrong("hours of the window", hours, HOURS_RULE));
         }
@@ -123,7 +122,7 @@ impl fmt::Display for Window {
 }
 
 impl Windows {
-    /// Checks what the text form guarantees, for values that came another way.
+    /// Runs the parser's checks on a value that was not parsed from text.
     pub fn validate(&self) -> Result<(), WindowsError> {
         if self.0.is_empty() {
             return Err(WindowsError::NeverOpen);
@@ -165,10 +164,10 @@ impl fmt::Display for Windows {
     }
 }
 
-/// Windows ready to be asked: made once for a policy.
+/// Windows compiled for queries, once per policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenHours {
-    /// Minutes of the week, ends excluded, ascending, apart from each other; at least one.
+    /// Disjoint, ascending, half-open ranges of minutes of the week; at least one.
     ranges: Vec<(u16, u16)>,
 }
 
@@ -199,7 +198,7 @@ impl OpenHours {
         self.until_open(zone.to_offset(at), at).is_zero()
     }
 
-    /// The first instant from `at` on at which work may start: `at` itself if it may now. `None` only at the end of the years that can be counted.
+    /// The first instant at or after `at` at which work may start. `None` only at the end of the representable range of dates.
     pub fn next_open(&self, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
         let mut at = at;
         let mut offset = zone.to_offset(at);
@@ -218,28 +217,28 @@ impl OpenHours {
         }
     }
 
-    /// Since when work may start at `at`: the opening of the present window, by a clock that has not changed since.
-    /// `None` if no window is open. For hours that never close, a moment a week or two ago.
+    /// When the window that contains `at` opened, assuming no DST change since.
+    /// `None` if no window is open. For windows that never close, a moment a week or two ago.
     pub fn open_since(&self, zone: &TimeZone, at: Timestamp) -> Option<Timestamp> {
         let of_week = of_week(zone.to_offset(at), at);
         let is_open = |(start, end): &&(u16, u16)| (minutes(*start)..minutes(*end)).contains(&of_week);
         let (start, _) = self.ranges.iter().find(is_open)?;
         let before = match self.ranges.last() {
-            // It opened before Monday began.
+            // The window opened in the previous week.
             Some((opened, WEEK_MINUTES)) if *start == 0 => minutes(WEEK_MINUTES - opened),
             _ => SignedDuration::ZERO,
         };
         at.checked_sub(of_week - minutes(*start) + before).ok()
     }
 
-    /// How long a clock that is not changed takes to the next opening; nothing if it is open.
+    /// The time until the next window opens, assuming no DST change. Zero if a window is open.
     fn until_open(&self, offset: jiff::tz::Offset, at: Timestamp) -> SignedDuration {
         let of_week = of_week(offset, at);
         let next = self.ranges.iter().find(|(_, end)| of_week < minutes(*end));
         let opens = match (next, self.ranges.first()) {
             (Some((start, _)), _) => minutes(*start),
             (None, Some((start, _))) => minutes(*start) + minutes(WEEK_MINUTES),
-            // `new` makes none without a range.
+            // `new` guarantees at least one range.
             (None, None) => of_week,
         };
         (opens - of_week).max(SignedDuration::ZERO)
@@ -250,7 +249,7 @@ fn minutes(minutes: u16) -> SignedDuration {
     SignedDuration::from_mins(i64::from(minutes))
 }
 
-/// How far into its week, from Monday on, a clock with that offset is.
+/// The time since Monday 00:00, at this UTC offset.
 fn of_week(offset: jiff::tz::Offset, at: Timestamp) -> SignedDuration {
     let wall = offset.to_datetime(at);
     let day = i64::from(wall.weekday().to_monday_zero_offset());

@@ -1,4 +1,4 @@
-//! Reads and writes the parts of schedules, windows and retention: times of day, weekdays, spans and counts.
+//! Parses and formats the parts of schedules, windows and retention: times of day, weekdays, durations and counts.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,18 +8,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const DAY_MINUTES: u16 = 24 * 60;
-/// Longest text of a person that an error repeats, characters.
+/// Most characters of user input that an error quotes.
 const FOUND_MAX: usize = 80;
 
-/// A piece of text that breaks a rule: which piece, which rule, and how it is written right.
+/// A parse error, with the field, the rule that it breaks, and a valid example.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field} {found:?}: {rule}, for example `{example}`")]
 pub struct BadField {
-    /// The piece, in words of the one who wrote it: `time of day`.
+    /// The field's name for users, such as `time of day`.
     pub field: &'static str,
     pub found: String,
     pub rule: &'static str,
-    /// A whole text that is right.
     pub example: &'static str,
 }
 
@@ -40,10 +39,8 @@ impl BadField {
 pub struct TimeOfDay(u16);
 
 impl TimeOfDay {
-    /// The start of the day.
     pub const MIDNIGHT: Self = Self(0);
 
-    /// `hour:minute`, if there is such a time.
     pub fn new(hour: u8, minute: u8) -> Option<Self> {
         (hour < 24 && minute < 60).then(|| Self(u16::from(hour) * 60 + u16::from(minute)))
     }
@@ -93,7 +90,6 @@ pub enum Weekday {
 }
 
 impl Weekday {
-    /// All of them, Monday first.
     pub const ALL: [Self; 7] = [
         Self::Monday,
         Self::Tuesday,
@@ -109,7 +105,6 @@ impl Weekday {
         self as u8
     }
 
-    /// `Monday`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Monday => "Monday",
@@ -122,7 +117,6 @@ impl Weekday {
         }
     }
 
-    /// `mon`.
     pub fn short(self) -> String {
         self.name()[..3].to_ascii_lowercase()
     }
@@ -153,7 +147,7 @@ pub(crate) fn read_weekdays(text: &str) -> Option<BTreeSet<Weekday>> {
     Some(days)
 }
 
-/// Days as stretches: `mon-fri,sun` is (Monday, Friday), (Sunday, Sunday). Two days are two stretches: `sat,sun` reads better than `sat-sun`.
+/// Groups days into ranges: `mon-fri,sun` is (Monday, Friday), (Sunday, Sunday). Two days stay separate: `sat,sun` reads better than `sat-sun`.
 fn stretches(days: &BTreeSet<Weekday>) -> Vec<(Weekday, Weekday)> {
     let mut stretches: Vec<(Weekday, Weekday)> = Vec::new();
     for &day in days {
@@ -171,7 +165,7 @@ fn stretches(days: &BTreeSet<Weekday>) -> Vec<(Weekday, Weekday)> {
         .collect()
 }
 
-/// Days as [`read_weekdays`] reads them.
+/// Formats days in the syntax of [`read_weekdays`].
 pub(crate) fn weekdays_text(days: &BTreeSet<Weekday>) -> String {
     let pieces: Vec<String> = stretches(days)
         .into_iter()
@@ -218,7 +212,7 @@ pub fn joined<T: fmt::Display>(pieces: impl IntoIterator<Item = T>) -> String {
     pieces.join(",")
 }
 
-/// Reads a number of so many digits that fits into a byte; no sign, no space.
+/// Parses a `u8` whose number of digits is within `digits`, without sign or space.
 pub(crate) fn small_number(text: &str, digits: std::ops::RangeInclusive<usize>) -> Option<u8> {
     let plain = digits.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit());
     plain.then(|| text.parse().ok()).flatten()
@@ -260,7 +254,7 @@ fn span_pieces(span: Duration) -> Vec<(u64, char, &'static str)> {
     pieces
 }
 
-/// A span of whole seconds as [`parse_span`] reads it: `1h30m`.
+/// Formats whole seconds in the syntax of [`parse_span`]: `1h30m`.
 pub fn span_text(span: Duration) -> String {
     let pieces: Vec<String> = span_pieces(span)
         .iter()
@@ -272,7 +266,7 @@ pub fn span_text(span: Duration) -> String {
     }
 }
 
-/// A span in words: `1 hour and 30 minutes`.
+/// A duration in words: `1 hour and 30 minutes`.
 pub fn span_words(span: Duration) -> String {
     let pieces: Vec<String> = span_pieces(span)
         .iter()

@@ -1,8 +1,8 @@
-//! The cluster's own certificate authority.
+//! The cluster's own certificate authority (CA).
 //!
-//! `cluster init` makes it, and it lives as long as the cluster. Its key is ECDSA on P-256 (why:
-//! [`tresor_proto::tls::key`]), and signs only certificates of nodes. A node makes its own key and sends a request, and
-//! only the public key is taken from it. The coordinator decides who the node is, and the log gives it a number.
+//! `cluster init` creates it, and it lives as long as the cluster. Its key is ECDSA on P-256 (why:
+//! [`tresor_proto::tls::key`]), and signs only node certificates. A node generates its own key and sends a CSR, from which
+//! only the public key is taken. The coordinator decides who the node is, and the log assigns its id.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,33 +21,31 @@ use zeroize::Zeroizing;
 use super::wrapping::{ClusterKey, Purpose, WrapError};
 use crate::state::certificates::NODE_LIFETIME;
 
-/// How long the authority's certificate is good: longer than hardware, shorter than the word of its algorithm. A cluster that grows older
-/// makes a new authority and joins its nodes again.
+/// The CA certificate's lifetime: longer than hardware lasts, shorter than its algorithm is trusted.
+/// An older cluster creates a new CA and joins its nodes again.
 pub(crate) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
-/// How long before now a certificate becomes valid. Clocks without time servers differ by minutes, and a wrong summer time makes an hour.
+/// How far certificates are backdated. Unsynchronised clocks differ by minutes, and a wrong DST setting adds an hour.
 pub(crate) const CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
-/// Longest request that is read, bytes. Ours have about 250.
+/// Largest accepted CSR, in bytes. Ours have about 250.
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 /// The end of year 9999, Unix seconds: the last time that a certificate can name (RFC 5280, section 4.1.2.5).
 const TIME_MAX: i64 = 253_402_300_799;
-/// The version of [`Authority::encode`].
+/// The format version of [`Authority::encode`].
 const VERSION: u8 = 1;
 
-/// Why no certificate was made.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     #[error(transparent)]
     Key(#[from] KeyError),
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// What was stored is not an authority.
     #[error("the stored authority is damaged: {0}")]
     Damaged(&'static str),
     #[error(transparent)]
     Wrapped(#[from] WrapError),
     #[error("the stored authority has version {0}, this program reads up to {VERSION}")]
     Version(u8),
-    /// The request is none, or not signed by the key in it.
+    /// The CSR is malformed, or not signed by its own key.
     #[error("not a certificate request that shows its key")]
     Request(#[source] rcgen::Error),
     #[error("a certificate request of {0} bytes")]
@@ -56,11 +54,11 @@ pub enum AuthorityError {
     RequestKey,
     #[error("{0} does not belong to this cluster")]
     OtherCluster(PeerName),
-    /// The times make no sense, or the authority's own time is over.
+    /// The validity period is invalid, or the CA has expired.
     #[error("no certificate can be good from {} to {}: the authority's is until {until}", validity.not_before, validity.not_after)]
     Time {
         validity: Validity,
-        /// The end of the authority, Unix seconds.
+        /// When the CA expires, in Unix seconds.
         until: i64,
     },
     #[error("sign the certificate")]
@@ -71,16 +69,15 @@ pub enum AuthorityError {
     Identity(#[from] IdentityError),
 }
 
-/// A certificate as it was made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// The certificate, DER: for the node.
+    /// The DER certificate, for the node.
     pub der: Vec<u8>,
-    /// What it says: for the log.
+    /// The parsed certificate, for the log.
     pub certificate: PeerCertificate,
 }
 
-/// The authority: its certificate and its private key.
+/// The CA, with its certificate and its private key.
 pub struct Authority {
     cluster: [u8; 16],
     ca: CaCertificate,
@@ -88,16 +85,15 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes the authority of a new cluster.
     pub fn create(cluster: [u8; 16], now: i64) -> Result<Self, AuthorityError> {
         let key = PrivateKey::generate()?;
         let validity = lasting(now, AUTHORITY_LIFETIME, i64::MAX);
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "Tresor");
-        // The name connects a certificate with its authority, so no two clusters may have the same.
+        // The subject links a certificate to its issuer, so it must be unique to the cluster.
         params.distinguished_name.push(DnType::CommonName, hex(&cluster));
-        // There are no authorities below this one.
+        // Allow no intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         finish(&mut params, validity, i64::MAX)?;
@@ -109,7 +105,7 @@ impl Authority {
         })
     }
 
-    /// All of it as bytes, to be kept wrapped.
+    /// Serialises the CA, including its private key. Store the result only wrapped.
     pub fn encode(&self) -> Result<Zeroizing<Vec<u8>>, AuthorityError> {
         let key = self.key.to_pkcs8()?;
         let ca = self.ca.der();
@@ -147,19 +143,19 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Opens the authority as the log keeps it: wrapped by the cluster key.
+    /// Unwraps and decodes the CA from the log, with the cluster key.
     pub fn open(wrapped: &[u8], key: &ClusterKey) -> Result<Self, AuthorityError> {
         let wrapped = postcard::from_bytes(wrapped)
             .map_err(|_| AuthorityError::Damaged("what it is wrapped in cannot be read"))?;
         Self::decode(&key.unwrap(Purpose::Authority, &wrapped)?)
     }
 
-    /// Makes a node's certificate out of its request, good for `NODE_LIFETIME` or as long as the authority.
+    /// Issues a node certificate for a CSR. It is valid for `NODE_LIFETIME`, or until the CA expires if that is sooner.
     pub fn issue(&self, request: &[u8], name: PeerName, now: i64) -> Result<Issued, AuthorityError> {
         self.issue_at(request, name, &[], now)
     }
 
-    /// As [`Self::issue`], for a node that answers programs of others, too, such as QEMU. They know it by the names or addresses of its host.
+    /// As [`Self::issue`], but adds `hosts` as subject alternative names. Third-party clients such as QEMU verify the host name or address.
     pub fn issue_at(
         &self,
         request: &[u8],
@@ -168,7 +164,7 @@ impl Authority {
         now: i64,
     ) -> Result<Issued, AuthorityError> {
         let validity = lasting(now, NODE_LIFETIME, self.ca.validity().not_after);
-        // A certificate that has expired when it is made helps nobody. The authority itself has expired.
+        // The CA has expired, so the new certificate would be expired, too.
         if validity.not_after <= now {
             return Err(AuthorityError::Time {
                 validity,
@@ -178,7 +174,7 @@ impl Authority {
         self.sign(request, name, hosts, validity)
     }
 
-    /// As [`Self::issue`], with times of the caller's choice.
+    /// As [`Self::issue`], with an explicit validity period.
     pub fn issue_for(&self, request: &[u8], name: PeerName, validity: Validity) -> Result<Issued, AuthorityError> {
         self.sign(request, name, &[], validity)
     }
@@ -212,7 +208,7 @@ impl Authority {
             .subject_alt_names
             .extend(hosts.iter().filter_map(|host| host_name(host)));
         params.is_ca = IsCa::ExplicitNoCa;
-        // The key signs. QEMU wants the second usage of clients, whatever their keys can do.
+        // The key only signs, but QEMU requires `KeyEncipherment` in client certificates of any key type.
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
@@ -225,24 +221,22 @@ impl Authority {
         })
     }
 
-    /// Makes a key and a certificate for a node of this process: the first coordinator, and an embedded node.
+    /// Creates a key and a certificate for a node in this process: the first coordinator, or a standalone node.
     pub fn identity(&self, name: PeerName, now: i64) -> Result<Identity, AuthorityError> {
         let key = PrivateKey::generate()?;
         let issued = self.issue(&key.request()?, name, now)?;
         Ok(Identity::new(&key, &issued.der, self.ca.clone())?)
     }
 
-    /// Its certificate: for everybody.
     pub fn certificate(&self) -> &CaCertificate {
         &self.ca
     }
 
-    /// The fingerprint of its certificate: for join tokens and `tresor login`.
+    /// The CA certificate's fingerprint, for join tokens and `tresor login`.
     pub fn fingerprint(&self) -> Fingerprint {
         self.ca.fingerprint()
     }
 
-    /// The cluster that it is of.
     pub fn cluster(&self) -> [u8; 16] {
         self.cluster
     }
@@ -257,7 +251,7 @@ impl fmt::Debug for Authority {
     }
 }
 
-/// The name of a host as a certificate has it; none, if it cannot have it.
+/// The subject alternative name for a host, or `None` if it is neither an IP address nor a valid DNS name.
 fn host_name(host: &str) -> Option<SanType> {
     if let Ok(address) = host.parse() {
         return Some(SanType::IpAddress(address));
@@ -267,7 +261,7 @@ fn host_name(host: &str) -> Option<SanType> {
     name.try_into().ok().map(SanType::DnsName)
 }
 
-/// From a little before now on, but not beyond `until`.
+/// A validity period that is backdated by `CLOCK_SKEW`, and ends by `until` at the latest.
 fn lasting(now: i64, lifetime: Duration, until: i64) -> Validity {
     let seconds = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
     Validity {
@@ -276,7 +270,7 @@ fn lasting(now: i64, lifetime: Duration, until: i64) -> Validity {
     }
 }
 
-/// Sets the times and a number that nobody can guess, so that nobody can prepare a collision for what is signed.
+/// Sets the validity and an unpredictable serial number, so that nobody can prepare a hash collision for the signed data.
 fn finish(params: &mut CertificateParams, validity: Validity, until: i64) -> Result<(), AuthorityError> {
     let wrong = AuthorityError::Time { validity, until };
     if validity.not_before < 0
@@ -291,7 +285,7 @@ fn finish(params: &mut CertificateParams, validity: Validity, until: i64) -> Res
     params.not_after = epoch + Duration::from_secs(validity.not_after.unsigned_abs());
     let mut serial = [0; 16];
     aws_lc_rs::rand::fill(&mut serial).map_err(|_| AuthorityError::Random)?;
-    // The number is positive, and always has 16 bytes.
+    // The serial number is positive, and always has 16 bytes.
     serial[0] = serial[0] & 0x3f | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     Ok(())

@@ -1,12 +1,12 @@
-//! Decides who is who and who may do what, and protects secrets in the log.
+//! Authentication, authorisation, and the encryption of secrets in the log.
 //!
-//! - `authority` makes the certificates of nodes. Its own key is in the log, encrypted.
-//! - `wrapping` has the cluster key, a file on each coordinator. It encrypts what only coordinators may read in the log.
-//! - `token` is the stored form of tokens. Nobody who reads the log can use one.
-//! - `role` is the table of who may do what.
+//! - `authority` is the CA, which issues node certificates. Its own key is in the log, encrypted.
+//! - `wrapping` has the cluster key, a file on each coordinator. It encrypts the log's secrets, which only coordinators may read.
+//! - `token` hashes tokens for storage, so that nobody who reads the log can use one.
+//! - `role` is the RBAC table.
 //!
-//! Everything here takes the time as a value (Unix seconds), and the log keeps all state. Whoever proposes a command
-//! draws the random numbers, and never whoever applies it.
+//! Everything here takes the time as a value (Unix seconds), and the log keeps all state. Random numbers are drawn
+//! when a command is proposed, never when it is applied.
 //!
 //! A cluster derives a vault's platform key from `cluster.key` and the vault's id.
 #![allow(missing_docs, reason = "inner crate")]

@@ -1,4 +1,4 @@
-//! The table of who may do what. Every service asks it before it does anything.
+//! Role-based access control (RBAC). Every service checks this table before it does anything.
 //!
 //! | permission | admin | operator | restorer | auditor | read-only | coordinator | worker |
 //! |---|---|---|---|---|---|---|---|
@@ -19,12 +19,11 @@
 //! | agent |  |  |  |  |  |  | x |
 //! | renew |  |  |  |  |  | x | x |
 //!
-//! The table follows what people expect of these words. An operator runs the daily business, and can undo all of it.
-//! Only an admin may destroy recovery points for good, give out keys, or give anybody more rights. A restorer can read
-//! all data that were ever backed up, so this is a separate role and not a part of reading. Only auditors see who did
-//! what. Nodes cannot do what people do, so a stolen worker cannot ask for a restore.
+//! The roles follow common usage. An operator does the daily work, and can undo all of it. Only an admin may destroy recovery points
+//! permanently, give out keys, or grant rights. A restorer can read all backed-up data, so this role is separate from read-only.
+//! Only auditors and admins see the audit trail. Nodes lack the users' permissions to act, so a compromised worker cannot request a restore.
 //!
-//! Calls through the Unix socket of an embedded node have the role admin, because the caller owns the files anyway. Health and versions need no permission.
+//! Calls through a standalone node's Unix socket have the role admin: the caller owns the files anyway. Health and versions need no permission.
 
 use std::fmt;
 use std::str::FromStr;
@@ -32,19 +31,17 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use tresor_proto::tls::Role as NodeRole;
 
-/// What a person or a program is for.
+/// The role of a user or an API client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Everything.
     Admin,
-    /// The daily business: items, policies, jobs, backups, restores, holds.
+    /// Does the daily work: items, policies, jobs, backups, restores, holds.
     Operator,
-    /// Looks and restores.
+    /// Reads the state, and restores.
     Restorer,
-    /// Looks, also at who did what.
+    /// Reads the state and the audit trail.
     Auditor,
-    /// Looks.
     ReadOnly,
 }
 
@@ -74,11 +71,10 @@ impl fmt::Display for Role {
     }
 }
 
-/// A text that is no role.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a role: admin, operator, restorer, auditor or read-only")]
 pub struct RoleError {
-    /// What was given, shortened.
+    /// The input, truncated.
     pub text: String,
 }
 
@@ -94,12 +90,12 @@ impl FromStr for Role {
     }
 }
 
-/// As what somebody asks, once it is known who it is.
+/// The role of an authenticated caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Standing {
-    /// With an API token of this role, or over the local socket.
+    /// A caller with an API token of this role, or on the local socket.
     Person(Role),
-    /// With a node's certificate.
+    /// A caller with a node certificate.
     Node(NodeRole),
 }
 
@@ -112,7 +108,6 @@ impl fmt::Display for Standing {
     }
 }
 
-/// What a call needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Permission {
     /// See everything but the audit trail: items, points, jobs, vaults, policies, members, reports.
@@ -120,18 +115,17 @@ pub enum Permission {
     /// See and verify the audit trail.
     ReadAudit,
     RunBackup,
-    /// Start a restore, serve or mount a point, read files out of one: everything that gives out what was backed up.
+    /// Start a restore, serve or mount a point, or read its files: everything that exposes backed-up data.
     RunRestore,
     RunVerify,
     /// Cancel and retry jobs.
     ManageJobs,
-    /// Discover, protect, rename and unprotect items; what is kept of them stays.
+    /// Discover, protect, rename and unprotect items. Their backups stay.
     ManageItems,
-    /// Make, change and remove policies.
     ManagePolicies,
     /// Hold, release and undelete points.
     ManageHolds,
-    /// Remove points before their time.
+    /// Remove points before they expire.
     RemovePoints,
     /// Make, change, take over and remove vaults, and their stores.
     ManageVaults,
@@ -139,11 +133,11 @@ pub enum Permission {
     ManageCluster,
     /// API tokens and join tokens.
     ManageTokens,
-    /// Raft between coordinators, and calls that one forwards to the leader in the name of who made them.
+    /// Raft between coordinators, and calls forwarded to the leader on behalf of their caller.
     Peer,
-    /// What a worker asks of coordinators: leases, reports, sessions, commits.
+    /// A worker's calls to coordinators: leases, reports, sessions, commits.
     Agent,
-    /// A new certificate under the caller's own name.
+    /// Renew the caller's own certificate.
     Renew,
 }
 
@@ -176,7 +170,6 @@ impl fmt::Display for Permission {
     }
 }
 
-/// Whether somebody of that standing may.
 pub fn allows(standing: Standing, permission: Permission) -> bool {
     use Permission as P;
     match standing {

@@ -12,12 +12,11 @@ use tresor_vocabulary::ids::TokenId;
 
 pub use tresor_proto::token::ApiToken;
 
-/// What the log keeps of a secret.
+/// The stored hash of a token's id and secret.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenHash([u8; 32]);
 
 impl TokenHash {
-    /// Of a token's secret.
     pub fn of(id: TokenId, secret: &Secret) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key("tresor control v1 token");
         hasher.update(&id.0);
@@ -25,12 +24,11 @@ impl TokenHash {
         Self(*hasher.finalize().as_bytes())
     }
 
-    /// As it lies in the log.
     pub fn to_bytes(self) -> [u8; 32] {
         self.0
     }
 
-    /// Whether this is the hash of that secret, in a time that does not depend on it.
+    /// Whether this is the hash of that secret. The comparison takes constant time.
     pub fn matches(&self, id: TokenId, secret: &Secret) -> bool {
         verify_slices_are_equal(&self.0, &Self::of(id, secret).0).is_ok()
     }

@@ -1,8 +1,8 @@
 //! The cluster key, and the secrets that it encrypts for the log.
 //!
-//! Every coordinator has a copy of the log, and so have snapshots and backups of the cluster. So secrets in it, such as
-//! the authority's key and the vaults' keys, are encrypted by AES-256-GCM. The key is a file on each coordinator, and
-//! in no log. Each secret says what it is, so that it cannot take another's place.
+//! The log is copied to every coordinator, to snapshots and to cluster backups. So its secrets, such as the CA key
+//! and the vault keys, are encrypted with AES-256-GCM. The key is a file on each coordinator, and never in the log.
+//! Each secret's purpose is authenticated as associated data, so that one secret cannot be swapped for another.
 //!
 //! The nonce has 96 random bits. A cluster encrypts few secrets in its life, far below the 2³² at which that would matter.
 
@@ -18,17 +18,16 @@ use tresor_vocabulary::durable;
 use tresor_vocabulary::ids::{VaultId, hex, unhex};
 use zeroize::Zeroizing;
 
-/// Longest secret that is wrapped, bytes: an authority has about a thousand.
+/// Largest secret that can be wrapped, in bytes. The CA has about a thousand.
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 const TAG_BYTES: usize = 16;
-/// How the text in the file begins.
+/// The prefix of the key file's text.
 const PREFIX: &str = "tresor_cluster_key_";
-/// Longest file that is read, bytes. Ours have 93.
+/// Largest accepted key file, in bytes. Ours have 93.
 const FILE_BYTES_MAX: usize = 256;
-/// The version of [`Wrapped`].
+/// The format version of [`Wrapped`].
 const VERSION: u8 = 1;
 
-/// Why something was not wrapped or unwrapped.
 #[derive(Debug, thiserror::Error)]
 pub enum WrapError {
     #[error("{what} {path}")]
@@ -38,7 +37,7 @@ pub enum WrapError {
         path: PathBuf,
         source: io::Error,
     },
-    /// There is one already: what is wrapped under it would be lost.
+    /// The key file exists. Replacing it would lose every secret wrapped under it.
     #[error("{0} exists already; Tresor never replaces a cluster key")]
     Exists(PathBuf),
     #[error("other users can read {path} (mode {mode:o}); change its mode to 600")]
@@ -49,7 +48,7 @@ pub enum WrapError {
     OtherKey { wanted: KeyId, have: KeyId },
     #[error("this secret has format {0}, but this program reads only up to {VERSION}")]
     Version(u8),
-    /// The key is the right one, and yet it does not open: changed, or not what it was taken for.
+    /// The key id matches, but authentication failed: the secret was modified, or has another purpose.
     #[error("this secret is damaged, or is not a {0}")]
     Sealed(Purpose),
     #[error("a secret of {0} bytes")]
@@ -60,14 +59,14 @@ pub enum WrapError {
     Random,
 }
 
-/// What a secret is; it cannot be taken for another.
+/// The purpose that a wrapped secret is bound to. Unwrapping with another purpose fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// The authority, with its private key.
+    /// The CA, with its private key.
     Authority,
     /// The platform key of a vault.
     VaultKey(VaultId),
-    /// Where a channel of notifications leads, and with what.
+    /// The destination and the credentials of a notification channel.
     Channel,
 }
 
@@ -81,7 +80,7 @@ impl fmt::Display for Purpose {
     }
 }
 
-/// Which cluster key it is; tells nothing about the key.
+/// Identifies a cluster key without revealing anything about it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyId(pub [u8; 8]);
 
@@ -97,13 +96,13 @@ impl fmt::Debug for KeyId {
     }
 }
 
-/// A wrapped secret, as it lies in the log.
+/// A wrapped secret, as the log stores it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wrapped {
     pub version: u8,
     pub key: KeyId,
     pub nonce: [u8; NONCE_LEN],
-    /// The secret and the tag, encrypted.
+    /// The ciphertext, followed by the authentication tag.
     pub sealed: Vec<u8>,
 }
 
@@ -124,14 +123,13 @@ pub struct ClusterKey {
 }
 
 impl ClusterKey {
-    /// Draws one, for a new cluster.
     pub fn random() -> Result<Self, WrapError> {
         let mut bytes = Zeroizing::new([0; 32]);
         aws_lc_rs::rand::fill(bytes.as_mut()).map_err(|_| WrapError::Random)?;
         Ok(Self::from_bytes(&bytes))
     }
 
-    /// Takes the bytes that another coordinator handed over when this one joined.
+    /// Builds the key from the bytes that another coordinator sent when this one joined.
     pub fn from_bytes(bytes: &[u8; 32]) -> Self {
         let id = blake3::derive_key("tresor control v1 cluster key id", bytes);
         Self {
@@ -140,23 +138,20 @@ impl ClusterKey {
         }
     }
 
-    /// The secret itself, for the answer to a coordinator that joins; it goes through TLS and into a file there, nowhere else.
+    /// The raw key, only for the response to a joining coordinator. It travels over TLS, and is written to that coordinator's key file.
     pub fn expose(&self) -> &[u8; 32] {
         &self.bytes
     }
 
-    /// The key of a vault that this cluster makes. It follows from the cluster key. So a copy of that file opens every
-    /// such vault, whatever else is lost.
+    /// Derives the key of a vault that this cluster creates. So a copy of the cluster key file opens every such vault, whatever else is lost.
     pub fn vault_key(&self, vault: VaultId) -> Zeroizing<[u8; 32]> {
         self.derive("tresor control v1 platform keys of vaults", &vault.0)
     }
 
-    /// Which one it is.
     pub fn id(&self) -> KeyId {
         self.id
     }
 
-    /// Reads it from its file.
     pub fn load(path: &Path) -> Result<Self, WrapError> {
         let trouble = |source| WrapError::File {
             what: "read",
@@ -177,7 +172,7 @@ impl ClusterKey {
             .ok_or_else(|| WrapError::Damaged(path.to_owned()))
     }
 
-    /// Writes it to its file, durably, with mode 0600. A file that is there stays: what was wrapped under it would be lost.
+    /// Writes the key file durably, with mode 0600. It never replaces an existing file, because the secrets wrapped under that key would be lost.
     pub fn create(&self, path: &Path) -> Result<(), WrapError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let beside = path.with_file_name(format!(".{name}.new"));
@@ -229,7 +224,6 @@ impl ClusterKey {
         Ok(LessSafeKey::new(key))
     }
 
-    /// Wraps a secret.
     pub fn wrap(&self, purpose: Purpose, secret: &[u8]) -> Result<Wrapped, WrapError> {
         if secret.len() > SECRET_BYTES_MAX {
             return Err(WrapError::TooLong(secret.len()));
@@ -250,7 +244,6 @@ impl ClusterKey {
         })
     }
 
-    /// Unwraps a secret of that purpose.
     pub fn unwrap(&self, purpose: Purpose, wrapped: &Wrapped) -> Result<Zeroizing<Vec<u8>>, WrapError> {
         if wrapped.version != VERSION {
             return Err(WrapError::Version(wrapped.version));

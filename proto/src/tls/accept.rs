@@ -1,8 +1,8 @@
 //! The listening side: TLS below tonic's server.
 //!
-//! Handshakes run side by side, and served connections do not wait for them. Each handshake has a time limit. If too
-//! many run at once, the oldest ends when it has had its chance. So clients that connect and say nothing only push each
-//! other out. A thousand workers that come back at once are served as fast as the cores allow.
+//! Handshakes run concurrently, each with a timeout, and established connections do not wait for them. If too many run at once,
+//! the oldest is aborted after a grace period. So clients that connect and send nothing only evict each other.
+//! A thousand workers that reconnect at once are served as fast as the cores allow.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,32 +29,32 @@ use super::shared::SharedIdentity;
 use super::verify::{ClientVerifier, Ended, Revocations, VerifyError};
 use super::{ALPN, VERSIONS, provider};
 
-/// How long a handshake may take. It is two round trips and a millisecond of computing: this is for links that lose every other packet.
+/// The handshake timeout. A handshake needs two round trips and a millisecond of CPU, so this allows for links that lose every other packet.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
-/// How long a handshake is left alone when there are too many: a second is five times around the world.
+/// The grace period before a handshake can be evicted. A second is five times the latency around the world.
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(1);
-/// How many handshakes run at once. One holds some tens of KiB, so that this is about 10 MiB, and cores are full with far fewer.
+/// Most concurrent handshakes. Each holds some tens of KiB, about 10 MiB in total, and far fewer saturate the cores.
 const HANDSHAKES_MAX: usize = 256;
-/// How many connections stand at once: a thousand workers with a few each, and programs.
+/// Most open connections: a thousand workers with a few each, plus API clients.
 const CONNECTIONS_MAX: usize = 8 << 10;
-/// How many of them may be without a certificate that is good, which anybody can open: nodes always find room.
+/// Most connections without a valid certificate. Anybody can open those, so this limit reserves capacity for nodes.
 const ANONYMOUS_MAX: usize = 2 << 10;
 const _: () = assert!(ANONYMOUS_MAX + HANDSHAKES_MAX < CONNECTIONS_MAX);
-/// How long to wait after the system could not accept. It is out of file descriptors or memory, and asking at once would only burn a core.
+/// The pause after `accept` fails. The system is out of file descriptors or memory, so an immediate retry would only burn a core.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Bounds of a listener.
+/// A listener's limits on handshakes and connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandshakeBounds {
-    /// How long one may take.
+    /// The handshake timeout.
     pub time: Duration,
-    /// How long one is left alone when there are too many.
+    /// The grace period before a handshake can be evicted, when too many run.
     pub patience: Duration,
-    /// How many run at once.
+    /// Most concurrent handshakes.
     pub concurrent: usize,
-    /// How many connections stand at once; more are closed before a handshake.
+    /// Most open connections. Further ones are closed before the handshake.
     pub connections: usize,
-    /// How many of them may be without a certificate that is good; more are closed after the handshake.
+    /// Most connections without a valid certificate. Further ones are closed after the handshake.
     pub anonymous: usize,
 }
 
@@ -78,7 +78,7 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Prepares to accept. `revocations` is asked in every handshake.
+    /// Creates an acceptor that checks `revocations` in every handshake.
     pub fn new(identity: &SharedIdentity, revocations: Arc<dyn Revocations>) -> Result<Self, VerifyError> {
         Self::with(identity, revocations, Ended::Refused)
     }
@@ -98,7 +98,7 @@ impl Acceptor {
         })
     }
 
-    /// With other bounds.
+    /// Replaces the default limits.
     #[must_use]
     pub fn with_bounds(self, bounds: HandshakeBounds) -> Self {
         Self { bounds, ..self }
@@ -119,9 +119,9 @@ impl Acceptor {
         }
     }
 
-    /// Does the handshake of one connection, with its time limit. Nothing is counted.
+    /// Runs one connection's handshake, with the timeout. Connection limits are not checked here.
     async fn accept(&self, stream: TcpStream, address: SocketAddr) -> io::Result<Connection> {
-        // Send small messages at once. A socket that does not know this option works without it.
+        // Disable Nagle's algorithm. The socket still works if this fails.
         let _ = stream.set_nodelay(true);
         let stream = tokio::time::timeout(self.bounds.time, self.tls.accept(stream))
             .await
@@ -137,7 +137,7 @@ impl Acceptor {
     }
 }
 
-/// How a node accepts TLS. The protocol above it is not named.
+/// A node's TLS server configuration, without an ALPN protocol.
 pub(super) fn config(
     identity: &SharedIdentity,
     revocations: Arc<dyn Revocations>,
@@ -165,7 +165,7 @@ pub struct Incoming {
     acceptor: Acceptor,
     listener: TcpListener,
     handshakes: JoinSet<Option<Connection>>,
-    /// When each handshake began, the oldest first. Ended ones are taken out when there are too many.
+    /// The start time of each handshake, oldest first. Finished ones are removed when the limit is reached.
     running: VecDeque<(Instant, AbortHandle)>,
     room: Arc<Semaphore>,
     room_anonymous: Arc<Semaphore>,
@@ -174,7 +174,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Makes room for one more handshake, or says when there may be some.
+    /// Frees a slot for one more handshake, or returns when to try again.
     fn make_room(&mut self, now: Instant) -> Result<(), Instant> {
         let bounds = self.acceptor.bounds;
         if self.running.len() < bounds.concurrent {
@@ -198,7 +198,7 @@ impl Incoming {
 
     fn begin(&mut self, stream: TcpStream, address: SocketAddr, now: Instant) {
         let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
-            // Log this only when it begins, so that whoever fills the listener cannot fill the log, too.
+            // Log only the first rejection, so that a connection flood cannot flood the log, too.
             if !std::mem::replace(&mut self.is_full, true) {
                 tracing::warn!(
                     connections_max = self.acceptor.bounds.connections,
@@ -215,7 +215,7 @@ impl Incoming {
                 Ok(connection) => connection,
                 Err(error) => {
                     match refusal(&error) {
-                        // Somebody scans ports, or speaks another protocol.
+                        // This is a port scan, or a client of another protocol.
                         None | Some(Refusal::Protocol) => tracing::debug!(%address, %error, "handshake failed"),
                         Some(refusal) => tracing::info!(%address, %refusal, "handshake refused"),
                     }
@@ -245,7 +245,7 @@ impl Stream for Incoming {
         loop {
             match this.handshakes.poll_join_next(cx) {
                 Poll::Ready(Some(Ok(Some(connection)))) => return Poll::Ready(Some(Ok(connection))),
-                // The handshake has failed, or was given up.
+                // The handshake failed, or was aborted.
                 Poll::Ready(Some(_)) => continue,
                 Poll::Ready(None) | Poll::Pending => {}
             }

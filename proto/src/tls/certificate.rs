@@ -1,4 +1,4 @@
-//! Reads certificates of a cluster's authority and its nodes, and checks them.
+//! Parses and checks CA and node certificates.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use super::name::PeerName;
 use super::pem;
 
-/// Longest certificate that is read, bytes. Ours have about 500.
+/// Largest accepted certificate, in bytes. Ours have about 500.
 const CERTIFICATE_BYTES_MAX: usize = 16 << 10;
 /// Longest serial number, bytes (RFC 5280, section 4.1.2.2, and the sign).
 const SERIAL_BYTES_MAX: usize = 21;
@@ -25,7 +25,7 @@ const SERIAL_BYTES_MAX: usize = 21;
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
-    /// Of a certificate.
+    /// Hashes a DER-encoded certificate.
     pub fn of(der: &[u8]) -> Self {
         let hash = digest(&SHA256, der);
         Self(hash.as_ref().try_into().expect("SHA-256 has 32 bytes"))
@@ -53,12 +53,12 @@ impl FromStr for Fingerprint {
     }
 }
 
-/// The number under which an authority issued a certificate, as it stands in it.
+/// A certificate's serial number, as encoded in the certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Serial(Vec<u8>);
 
 impl Serial {
-    /// Its bytes, greatest first.
+    /// The number's big-endian bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -70,23 +70,22 @@ impl fmt::Debug for Serial {
     }
 }
 
-/// From when until when a certificate is good, Unix seconds, both included.
+/// A certificate's validity period, in Unix seconds. Both ends are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Validity {
-    /// The first second.
+    /// The first valid second.
     pub not_before: i64,
-    /// The last second.
+    /// The last valid second.
     pub not_after: i64,
 }
 
 impl Validity {
-    /// Whether it holds.
+    /// Whether the certificate is valid at `now`.
     pub fn contains(&self, now: i64) -> bool {
         (self.not_before..=self.not_after).contains(&now)
     }
 
-    /// When the holder asks for the next certificate: when a third of the lifetime is left. With 30 days, that leaves
-    /// 10 days before anything stops. This is long enough for a holiday, or for the repair of a cluster.
+    /// When to renew: with a third of the lifetime left. For 30 days that leaves 10, enough for a holiday or for the repair of a cluster.
     pub fn renew_at(&self) -> i64 {
         self.not_after
             .saturating_sub(self.not_after.saturating_sub(self.not_before) / 3)
@@ -98,16 +97,16 @@ impl Validity {
     }
 }
 
-/// Why a certificate is not what it should be.
+/// Why a certificate is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// It cannot be read.
+    /// The certificate cannot be parsed.
     #[error("not a certificate: {0}")]
     Encoding(&'static str),
-    /// It is not one of an authority.
+    /// The certificate is not a root CA certificate.
     #[error("the certificate is not one of an authority: {0}")]
     NoAuthority(&'static str),
-    /// It is not one of a node.
+    /// The certificate is not a node certificate.
     #[error("the certificate is not one of a node: {0}")]
     NoNode(&'static str),
 }
@@ -130,7 +129,7 @@ fn is_authority(certificate: &X509Certificate<'_>) -> Result<bool, CertificateEr
     Ok(constraints.is_some_and(|constraints| constraints.value.ca))
 }
 
-/// The certificate of a cluster's authority: what everybody pins.
+/// A cluster's CA certificate, which all nodes and clients pin.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CaCertificate {
     der: CertificateDer<'static>,
@@ -139,7 +138,7 @@ pub struct CaCertificate {
 }
 
 impl CaCertificate {
-    /// Reads one. Whether it is *the* one is its fingerprint's to say.
+    /// Parses a CA certificate. Only its fingerprint tells whether it is the expected CA.
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let certificate = parse(der)?;
         if !is_authority(&certificate)? {
@@ -156,27 +155,27 @@ impl CaCertificate {
         })
     }
 
-    /// Reads one from a text.
+    /// Parses a CA certificate from PEM.
     pub fn from_pem(text: &str) -> Result<Self, CertificateError> {
         Self::from_der(&from_pem(text)?)
     }
 
-    /// As a text, for `ca.crt`.
+    /// Encodes the certificate as PEM, for `ca.crt`.
     pub fn to_pem(&self) -> String {
         to_pem(&self.der)
     }
 
-    /// Its bytes.
+    /// The DER encoding.
     pub fn der(&self) -> &CertificateDer<'static> {
         &self.der
     }
 
-    /// Its fingerprint: what join tokens carry.
+    /// The fingerprint, which join tokens carry.
     pub fn fingerprint(&self) -> Fingerprint {
         self.fingerprint
     }
 
-    /// When it is good.
+    /// The CA's validity period.
     pub fn validity(&self) -> Validity {
         self.validity
     }
@@ -188,21 +187,21 @@ impl fmt::Debug for CaCertificate {
     }
 }
 
-/// What a node's certificate says. Reading one proves nothing: [`super::verify`] does, before this is shown to anybody.
+/// A parsed node certificate. Parsing proves nothing: [`super::verify`] checks the certificate before any service sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerCertificate {
-    /// Whose it is.
+    /// The node that it was issued to.
     pub name: PeerName,
-    /// Under which number it was issued.
+    /// The serial number that the CA assigned.
     pub serial: Serial,
-    /// Of its bytes.
+    /// The SHA-256 of its DER encoding.
     pub fingerprint: Fingerprint,
-    /// When it is good.
+    /// The period in which peers accept it.
     pub validity: Validity,
 }
 
 impl PeerCertificate {
-    /// Reads a node's certificate. It has one name of our scheme and may be used on both sides of a connection.
+    /// Parses a node certificate. It must have exactly one `tresor://` name, and allow both server and client authentication.
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let certificate = parse(der)?;
         if is_authority(&certificate)? {
@@ -235,7 +234,7 @@ fn validity(certificate: &X509Certificate<'_>) -> Validity {
     }
 }
 
-/// The one name of our scheme. Two would let two readers see two nodes.
+/// Extracts the only `tresor://` name. With two names, two verifiers could see different nodes.
 fn name(certificate: &X509Certificate<'_>) -> Result<PeerName, CertificateError> {
     let names = certificate
         .subject_alternative_name()

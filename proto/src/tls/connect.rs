@@ -1,4 +1,4 @@
-//! The calling side: connects to the first of several addresses that proves its identity.
+//! The client side: connects to the first of several addresses whose server proves its identity.
 
 use std::fmt;
 use std::io;
@@ -21,59 +21,59 @@ use super::shared::SharedIdentity;
 use super::verify::{NothingRevoked, Revocations, ServerVerifier, Trust};
 use super::{ALPN, VERSIONS, http2, provider};
 
-/// How long one address has for TCP and TLS together. A machine that is off does not answer at all, and the next address waits for that.
+/// The timeout per address, for TCP and TLS together. A host that is down does not answer at all, and delays the next address this long.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
-/// The server name for TLS. It is not sent, and decides nothing.
+/// A placeholder server name for TLS. It is neither sent nor verified.
 const SERVER_NAME: &str = "tresor.invalid";
 
-/// Why there is no connection.
+/// Why connecting failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// No address was given.
     #[error("no address to connect to")]
     NoAddress,
-    /// More addresses than there can be.
+    /// The list of addresses exceeds its limit.
     #[error("{count} addresses are too many; the most is {ADDRESSES_MAX}")]
     TooMany {
-        /// How many.
+        /// The number of addresses given.
         count: usize,
     },
-    /// Not a host and a port.
+    /// An address is not of the form `host:port`.
     #[error("{text:?} is not an address like host:7420 or [::1]:7420")]
     Address {
-        /// What was given, shortened.
+        /// The input, truncated.
         text: String,
     },
-    /// The configuration of TLS does not hold.
+    /// The TLS configuration is invalid.
     #[error("prepare TLS")]
     Tls(#[source] rustls::Error),
-    /// Nobody answers there.
+    /// The TCP connection failed.
     #[error("connect to {address}")]
     Tcp {
-        /// Where.
+        /// The address that was tried.
         address: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Who answers there is not believed, or does not believe us.
+    /// The TLS handshake failed, for example because one side rejected the other's certificate.
     #[error("exchange certificates with {address}")]
     Handshake {
-        /// Where.
+        /// The address that was tried.
         address: String,
-        /// What TLS said; [`super::refusal()`] reads it.
+        /// The TLS error; [`super::refusal()`] classifies it.
         source: io::Error,
     },
-    /// It took too long.
+    /// Connecting to this address timed out.
     #[error("{0} did not answer within {seconds} s", seconds = CONNECT_TIME.as_secs())]
     TimedOut(String),
-    /// No address of several would do.
+    /// All of several addresses failed.
     #[error("none of {} addresses worked ({others})", count)]
     All {
         /// How many were tried.
         count: usize,
-        /// What was wrong with all but the last, shortened.
+        /// The errors of all but the last address, truncated.
         others: String,
-        /// What was wrong with the last one.
+        /// The last error.
         #[source]
         last: Box<ConnectError>,
     },
@@ -90,7 +90,7 @@ pub(crate) fn check_addresses(addresses: &[String]) -> Result<(), ConnectError> 
     }
 }
 
-/// A client's configuration: TLS 1.3, no resumption, no name sent.
+/// A client's configuration: TLS 1.3, no session resumption, no SNI.
 pub(crate) fn client_config(
     verifier: ServerVerifier,
     identity: Option<SharedIdentity>,
@@ -116,7 +116,7 @@ pub(crate) async fn connect_one(tls: &TlsConnector, address: &str) -> Result<Tls
             address: address.to_owned(),
             source,
         })?;
-        // Send small messages at once. A socket that does not know this option works without it.
+        // Disable Nagle's algorithm. The socket still works if this fails.
         let _ = stream.set_nodelay(true);
         let name = ServerName::try_from(SERVER_NAME).expect("the constant is a DNS name");
         tls.connect(name, stream)
@@ -146,9 +146,7 @@ pub(crate) fn join_errors(mut errors: Vec<ConnectError>) -> ConnectError {
     }
 }
 
-/// Makes channels to one peer, or to any of several that are as good.
-///
-/// Cheap to clone; clones share the addresses.
+/// Creates channels to one peer, or to any of several equivalent ones. Cheap to clone; clones share the addresses.
 #[derive(Clone)]
 pub struct Connector {
     inner: Arc<Inner>,
@@ -160,19 +158,19 @@ struct Inner {
     addresses: Mutex<Addresses>,
 }
 
-/// The list, turned so that the address to try first is the first one.
+/// The addresses, rotated so that the preferred one comes first.
 struct Addresses {
     turned: Vec<String>,
     connected: Option<String>,
 }
 
 impl Connector {
-    /// Prepares to connect as a program: without a certificate, with a token in each request.
+    /// Creates a connector for an API client, which has no certificate and sends a token with each request.
     pub fn new(addresses: Vec<String>, trust: Trust) -> Result<Self, ConnectError> {
         Self::with(addresses, trust, None, Arc::new(NothingRevoked))
     }
 
-    /// Prepares to connect as a node. Renewed identities are used by the connections made after that.
+    /// Creates a connector for a node. After a renewal, new connections use the new certificate.
     pub fn with_identity(
         addresses: Vec<String>,
         trust: Trust,
@@ -205,7 +203,7 @@ impl Connector {
     /// A channel that connects at its first use, and again if the connection is lost. It first tries the address that answered
     /// last, then the others in their order. If none answers, the call fails after all were tried, so nothing waits for ever.
     ///
-    /// Calls have no time limit of their own, because some wait on purpose: set one for each.
+    /// Calls have no default timeout, because some wait on purpose. Set one for each call.
     pub fn channel(&self) -> Channel {
         let inner = Arc::clone(&self.inner);
         http2::endpoint("http://tresor").connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
@@ -214,12 +212,12 @@ impl Connector {
         }))
     }
 
-    /// Connects now, for what is no HTTP/2 or to try whether it works.
+    /// Connects immediately, for protocols other than HTTP/2 or to test the connection.
     pub async fn connect(&self) -> Result<TlsStream<TcpStream>, ConnectError> {
         self.inner.connect().await
     }
 
-    /// Takes another list of addresses, for connections made from now on. When it is refused, the old list stays.
+    /// Replaces the addresses for future connections. On an error, the old list stays.
     pub fn set_addresses(&self, addresses: Vec<String>) -> Result<(), ConnectError> {
         check_addresses(&addresses)?;
         self.inner.lock().turned = addresses;
@@ -232,7 +230,7 @@ impl Connector {
         self.inner.lock().turned.rotate_left(1);
     }
 
-    /// The addresses, the one to be tried first before the others.
+    /// The addresses, in the order in which they are tried.
     pub fn addresses(&self) -> Vec<String> {
         self.inner.lock().turned.clone()
     }
@@ -242,7 +240,7 @@ impl Connector {
         self.inner.lock().connected.clone()
     }
 
-    /// Whom it connects to.
+    /// The servers that this connector accepts.
     pub fn trust(&self) -> &Trust {
         &self.inner.trust
     }

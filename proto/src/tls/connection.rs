@@ -13,41 +13,41 @@ use super::certificate::PeerCertificate;
 use super::name::PeerName;
 use super::verify::Revocations;
 
-/// Who is at the other end of a connection. Every request that tonic hands to a service has it among its extensions.
+/// The peer of a connection. Every request that tonic hands to a service has it among its extensions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerInfo {
-    /// Over the network, by TLS.
+    /// A TLS client on the network.
     Remote {
-        /// From where, as the system says; nothing is decided by it.
+        /// The source address. No decision depends on it.
         address: SocketAddr,
-        /// The certificate that was shown and checked. Without one it is a program, which shows a token with each request.
+        /// The verified client certificate. API clients have none, and send a token with each request.
         certificate: Option<PeerCertificate>,
     },
-    /// Over the Unix socket of this machine.
+    /// A client on this host's Unix socket.
     Local {
-        /// The user, as the kernel says.
+        /// The user id, as the kernel reports it.
         uid: u32,
     },
-    /// Within this process: the worker of an embedded node.
+    /// A client within this process: the worker of a standalone node.
     Inside {
-        /// Its number.
+        /// The worker's id.
         worker: u64,
     },
 }
 
-/// Why a peer whose handshake was fine is refused later.
+/// Why a peer is refused after a successful handshake.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// It was removed since.
+    /// The node was removed from the cluster after the handshake.
     #[error("{} was removed from the cluster", name.short())]
     Revoked {
-        /// Who.
+        /// The removed node.
         name: PeerName,
     },
     /// The certificate is not valid now. It expired since the connection was made, or the connection was accepted only for the renewal.
     #[error("the certificate of {} has expired, or is not valid yet; connect again with a renewed one", name.short())]
     OutOfTime {
-        /// Who.
+        /// The node that the certificate names.
         name: PeerName,
     },
 }
@@ -58,7 +58,7 @@ impl PeerInfo {
         request.extensions().get::<Self>()
     }
 
-    /// The certificate, if one was shown.
+    /// The client certificate, if one was presented.
     pub fn certificate(&self) -> Option<&PeerCertificate> {
         match self {
             Self::Remote { certificate, .. } => certificate.as_ref(),
@@ -66,7 +66,7 @@ impl PeerInfo {
         }
     }
 
-    /// The node, if it is one.
+    /// The node's name, if the peer presented a certificate.
     pub fn name(&self) -> Option<PeerName> {
         self.certificate().map(|certificate| certificate.name)
     }
@@ -94,11 +94,11 @@ impl PeerInfo {
     }
 }
 
-/// A connection as tonic serves it.
+/// An accepted connection with its peer's identity, for tonic's server.
 pub struct Connection {
     stream: Pin<Box<dyn Stream>>,
     peer: PeerInfo,
-    /// What it takes of the listener's limits for as long as it lives.
+    /// The listener's connection permits, held until the connection is dropped.
     permits: Vec<OwnedSemaphorePermit>,
 }
 
@@ -107,7 +107,7 @@ trait Stream: AsyncRead + AsyncWrite + Send {}
 impl<S: AsyncRead + AsyncWrite + Send> Stream for S {}
 
 impl Connection {
-    /// One whose other end is known to whoever made it.
+    /// Wraps a stream whose peer the caller has already identified.
     pub(crate) fn new(stream: impl AsyncRead + AsyncWrite + Send + 'static, peer: PeerInfo) -> Self {
         Self {
             stream: Box::pin(stream),
@@ -120,7 +120,7 @@ impl Connection {
         self.permits.push(permit);
     }
 
-    /// Who is at the other end.
+    /// The identity of the client.
     pub fn peer(&self) -> &PeerInfo {
         &self.peer
     }

@@ -1,4 +1,4 @@
-//! The first contact with a cluster. Only the fingerprint of its authority is known, from a join token or `tresor login`.
+//! The first contact with a cluster. Only its CA's fingerprint is known, from a join token or `tresor login`.
 
 use std::io;
 use std::sync::Arc;
@@ -10,12 +10,12 @@ use super::certificate::{CaCertificate, Fingerprint, PeerCertificate};
 use super::connect::{self, ConnectError};
 use super::verify::{self, ServerVerifier, Trust};
 
-/// What the first talk brings.
+/// The certificates learned in the first handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contact {
-    /// The authority, to be kept and pinned from now on.
+    /// The CA certificate, to be stored and pinned from now on.
     pub ca: CaCertificate,
-    /// Which coordinator answered, and so which cluster it is.
+    /// The certificate of the coordinator that answered. It also names the cluster.
     pub server: PeerCertificate,
 }
 
@@ -26,9 +26,9 @@ impl Contact {
     }
 }
 
-/// Makes a handshake with the first address whose certificate leads to the authority with that fingerprint, and closes
+/// Does a handshake with the first address whose certificate chains to the CA with that fingerprint, and closes
 /// the connection. It sends no secret. The token is sent later, with a [`super::Connector`] that accepts only the
-/// returned authority. [`super::refusal()`] tells a wrong fingerprint from a machine that is off.
+/// returned CA. [`super::refusal()`] tells a wrong fingerprint from an unreachable host.
 pub async fn first_contact(addresses: &[String], pinned: Fingerprint) -> Result<Contact, ConnectError> {
     connect::check_addresses(addresses)?;
     let config = connect::client_config(ServerVerifier::FirstContact(pinned), None)?;
@@ -56,7 +56,7 @@ pub async fn first_contact(addresses: &[String], pinned: Fingerprint) -> Result<
             }),
         }
     }
-    // Report the last error, because trying again does not help with an untrusted server.
+    // Sort refusals last, so that one becomes the reported cause. Retrying does not help with an untrusted server.
     errors.sort_by_key(|error| super::refusal(error).is_some());
     Err(connect::join_errors(errors))
 }

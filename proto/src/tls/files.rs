@@ -2,7 +2,7 @@
 //!
 //! One rename cannot replace three files. So the new files are first written beside the old ones and made durable, and then renamed. An
 //! interruption before the first rename leaves the old set complete. After it, some new files have their names, and the others still lie beside
-//! them. So "the new file if it exists, else the one in place" always gives the complete new set. Whoever loads it finishes the renames.
+//! them. So "the new file if it exists, else the one in place" always gives the complete new set. The next load finishes the renames.
 
 use std::fs::File;
 use std::io;
@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 use tresor_vocabulary::durable;
 use zeroize::Zeroizing;
 
-/// Longest file that is read, bytes. Ours have about one thousand.
+/// Largest accepted file, in bytes. Ours have about one thousand.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
-/// One thing done to a folder, in an order that any cut survives.
+/// One file system operation of a crash-safe replacement.
 #[derive(Clone)]
 pub(crate) enum Step<'a> {
-    /// Writes a new file beside the one of that name.
+    /// Writes `<name>.new`.
     Write { name: &'static str, bytes: &'a [u8] },
-    /// Puts it in place.
+    /// Renames `<name>.new` to `<name>`.
     Rename { name: &'static str },
-    /// Makes the names of the folder durable.
+    /// Fsyncs the directory.
     Sync,
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn replacing<'a>(files: &[(&'static str, &'a [u8])]) -> Vec<Step<'a>>
     write.chain([Step::Sync]).chain(rename).chain([Step::Sync]).collect()
 }
 
-/// Does one step. The error comes with the path.
+/// Runs one step. An error includes the path.
 pub(crate) fn run(step: &Step<'_>, folder: &Path) -> Result<(), (PathBuf, io::Error)> {
     match step {
         Step::Write { name, bytes } => {
@@ -46,7 +46,7 @@ pub(crate) fn run(step: &Step<'_>, folder: &Path) -> Result<(), (PathBuf, io::Er
         Step::Rename { name } => {
             let path = folder.join(name);
             match std::fs::rename(beside(folder, name), &path) {
-                // Another process that loads the identity has done it.
+                // Another process that loads the identity has already renamed the file.
                 Err(e) if e.kind() == io::ErrorKind::NotFound && path.exists() => Ok(()),
                 Err(e) => Err((path, e)),
                 Ok(()) => Ok(()),
@@ -57,12 +57,12 @@ pub(crate) fn run(step: &Step<'_>, folder: &Path) -> Result<(), (PathBuf, io::Er
 }
 
 pub(crate) struct Found {
-    /// What is in it; `None` when it is no text or too long.
+    /// The contents, or `None` if they are not UTF-8 or too long.
     pub(crate) text: Option<Zeroizing<String>>,
     pub(crate) mode: u32,
 }
 
-/// Reads a small file whole; `None` when there is none.
+/// Reads a small file completely. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path) -> io::Result<Option<Found>> {
     let file = match File::open(path) {
         Ok(file) => file,

@@ -1,29 +1,29 @@
-//! Limits of HTTP/2 for both sides, and when a silent connection counts as dead.
+//! HTTP/2 limits and keepalive settings for clients and servers.
 
 use std::time::Duration;
 
 use tonic::transport::{Endpoint, Server};
 
-/// How much of one call may be under way unread, bytes: enough for 100 MiB/s at 20 ms.
+/// The flow control window of one call: enough for 100 MiB/s at 20 ms.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// How much of all calls of a connection may be under way unread, bytes. A connection whose reader stands still holds no more.
+/// The flow control window of a connection. A stalled reader buffers no more than this.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Largest list of headers, bytes. Ours have a token and an error's text.
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// How many calls of one connection run at once: a worker's long polls and batches, a console's readers.
+/// Most concurrent calls on one connection, such as a worker's long polls and batches, or a console's readers.
 const CALLS_MAX: u32 = 256;
-/// How often a client checks that the other side lives, and how long it waits. Together this is half a lease (30 s). So
-/// if a coordinator falls silent, a worker renews its lease at another one in time.
+/// The client's keepalive interval and timeout. Together they are half a lease (30 s).
+/// So if a coordinator stops responding, a worker renews its lease at another one in time.
 const CLIENT_PING_INTERVAL: Duration = Duration::from_secs(10);
 const CLIENT_PING_TIME: Duration = Duration::from_secs(5);
-/// The same for a server: it only frees what a vanished client held.
+/// The server's keepalive. It only frees the resources of vanished clients.
 const SERVER_PING_INTERVAL: Duration = Duration::from_secs(30);
 const SERVER_PING_TIME: Duration = Duration::from_secs(15);
-/// How long a connection lasts before its calls end and a new one is made, with the newest certificate. This is far less than
-/// the ten days between a renewal and the old certificate's end. One handshake for each worker and half a day costs nothing.
+/// At this age a connection is replaced by one with the newest certificate. This is far less than the ten days between
+/// a renewal and the old certificate's expiry. One handshake per worker every half day costs almost nothing.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(12 * 60 * 60);
 
-/// A server with these bounds, for services to be added.
+/// A server builder with these limits.
 pub fn server() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -35,7 +35,7 @@ pub fn server() -> Server {
         .max_connection_age(CONNECTION_AGE_MAX)
 }
 
-/// An endpoint with these bounds. Its address is a name for logs: our connectors know where to go.
+/// An endpoint with these limits. Its URI only appears in logs, because our connectors choose the real address.
 pub(crate) fn endpoint(name: &'static str) -> Endpoint {
     Endpoint::from_static(name)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

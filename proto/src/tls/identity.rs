@@ -1,4 +1,4 @@
-//! A node's identity: a folder with its certificate, its private key, and its cluster's authority.
+//! A node's identity: a directory with its certificate, its private key, and its cluster's CA certificate.
 //!
 //! ```text
 //! node.crt   the certificate (PEM)
@@ -28,7 +28,7 @@ const CERTIFICATE: &str = "node.crt";
 const KEY: &str = "node.key";
 const CA: &str = "ca.crt";
 
-/// Why there is no identity.
+/// Why an identity cannot be built, loaded or saved.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file could not be read or written.
@@ -36,68 +36,66 @@ pub enum IdentityError {
     File {
         /// `read`, `write`, …
         what: &'static str,
-        /// Which one.
+        /// The file or directory of the failed operation.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// Some of the three files are there and one is not.
+    /// Only some of the three files exist.
     #[error("{path} is missing, although the other files of this machine's identity exist")]
     Incomplete {
-        /// Which one.
+        /// The missing file.
         path: PathBuf,
     },
-    /// Others than its owner may read the private key.
+    /// The private key file is accessible to other users.
     #[error("other users can read {path} (mode {mode:o}); change its mode to 600, and renew it if anybody has read it")]
     Exposed {
-        /// The key.
+        /// The key file.
         path: PathBuf,
         /// Its permission bits.
         mode: u32,
     },
-    /// A file is not what was written there.
+    /// A file cannot be parsed.
     #[error("{path} is damaged: {why}")]
     Damaged {
-        /// Which one.
+        /// The damaged file.
         path: PathBuf,
-        /// What is wrong.
+        /// The parser's error.
         why: String,
     },
-    /// The certificate is not one of a node, or the other one of no authority.
+    /// The node certificate or the CA certificate is invalid.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// The private key.
+    /// The private key cannot be generated, parsed or used.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The key is another one's.
+    /// The private key does not match the certificate.
     #[error("the private key does not belong to the certificate of {name}")]
     OtherKey {
-        /// Whose certificate.
+        /// The node that the certificate names.
         name: PeerName,
     },
-    /// Another authority made the certificate.
+    /// The certificate does not chain to this CA.
     #[error("the certificate of {name} does not come from the authority with fingerprint {ca}")]
     OtherAuthority {
-        /// Whose certificate.
+        /// The node that the certificate names.
         name: PeerName,
-        /// The authority.
+        /// The expected CA's fingerprint.
         ca: Fingerprint,
-        /// What does not hold.
+        /// Why the chain verification failed.
         source: Box<VerifyError>,
     },
-    /// It is to take the place of another node's.
+    /// The replacement identity belongs to another node.
     #[error("the identity of {new} cannot replace that of {old}")]
     OtherNode {
-        /// Who this is.
+        /// The node of the current identity.
         old: PeerName,
-        /// Who it would be.
+        /// The node of the replacement.
         new: PeerName,
     },
 }
 
-/// A node's certificate, private key and authority, checked to belong together.
-///
-/// An expired one is one too: its holder must be able to say so, and to ask for another.
+/// A node's certificate, private key and CA, checked to belong together. It may have expired, so that its holder can report that and renew it.
 pub struct Identity {
     certificate: PeerCertificate,
     certificate_der: CertificateDer<'static>,
@@ -107,7 +105,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Joins a private key and what the authority made of its request.
+    /// Combines a private key, the certificate issued for it, and the CA, and checks that they match.
     pub fn new(key: &PrivateKey, certificate: &[u8], ca: CaCertificate) -> Result<Self, IdentityError> {
         let read = PeerCertificate::from_der(certificate)?;
         let der = CertificateDer::from(certificate.to_vec());
@@ -121,7 +119,7 @@ impl Identity {
                 source: Box::new(source),
             });
         }
-        // Send the authority, too. A client that knows only its fingerprint looks for it in the chain.
+        // Send the CA certificate, too. A client that knows only its fingerprint looks for it in the chain.
         let certified = CertifiedKey::new(vec![der.clone(), ca.der().clone()], key.signing_key()?);
         if certified.keys_match().is_err() {
             return Err(IdentityError::OtherKey { name: read.name });
@@ -135,10 +133,10 @@ impl Identity {
         })
     }
 
-    /// Reads the identity in a folder, and finishes an interrupted replacement. `None` if there is no identity, because the node has not joined.
+    /// Loads the identity from a directory, and finishes an interrupted replacement. `None` means that the node has not joined.
     pub fn load(folder: &Path) -> Result<Option<Self>, IdentityError> {
         let in_place = Set::read(folder, &[|name: &str| folder.join(name)])?;
-        // Files beside the identity matter only if the identity in place is not usable.
+        // The `.new` files matter only if the current identity is not usable.
         let trouble = match in_place.identity() {
             Ok(Some(identity)) => return Ok(Some(identity)),
             Ok(None) => None,
@@ -149,7 +147,7 @@ impl Identity {
             .into_iter()
             .filter(|name| files::beside(folder, name).exists())
             .collect();
-        // In this order: another process may put the new files in place meanwhile.
+        // Try the `.new` name first, because another process may rename the files meanwhile.
         let newest: [&dyn Fn(&str) -> PathBuf; 2] = [&|name: &str| files::beside(folder, name), &|name: &str| {
             folder.join(name)
         }];
@@ -165,12 +163,12 @@ impl Identity {
                 }
                 Ok(Some(identity))
             }
-            // The first identity is incomplete, or a second one is, beside a broken first. So report what is in place.
+            // The `.new` files do not form an identity either, so report the state of the current files.
             _ => trouble.map_or(Ok(None), Err),
         }
     }
 
-    /// Writes it to a folder, in place of any other, so that a cut leaves the old one or the new one.
+    /// Saves the identity to a directory, replacing any other. A crash leaves either the old identity or the new one.
     pub fn save(&self, folder: &Path) -> Result<(), IdentityError> {
         let file = |what| move |(path, source)| IdentityError::File { what, path, source };
         durable::make_folder(folder).map_err(|source| file("make the folder")((folder.to_owned(), source)))?;
@@ -193,27 +191,27 @@ impl Identity {
         ]))
     }
 
-    /// Who this is.
+    /// The node's name, from its certificate.
     pub fn name(&self) -> PeerName {
         self.certificate.name
     }
 
-    /// What its certificate says.
+    /// The parsed node certificate.
     pub fn certificate(&self) -> &PeerCertificate {
         &self.certificate
     }
 
-    /// The certificate itself.
+    /// The DER-encoded node certificate.
     pub fn certificate_der(&self) -> &CertificateDer<'static> {
         &self.certificate_der
     }
 
-    /// The authority that it belongs to.
+    /// The CA that issued the certificate.
     pub fn ca(&self) -> &CaCertificate {
         &self.ca
     }
 
-    /// When its certificate is good; [`Validity::is_renewal_due`] says when to ask for the next one.
+    /// The certificate's validity period. [`Validity::is_renewal_due`] says when to renew.
     pub fn validity(&self) -> Validity {
         self.certificate.validity
     }
@@ -241,7 +239,7 @@ struct Set {
 impl Set {
     const NAMES: [&str; 3] = [CERTIFICATE, KEY, CA];
 
-    /// Reads each file from the first place that has it.
+    /// Reads each file from the first candidate path that exists.
     fn read(folder: &Path, places: &[impl Fn(&str) -> PathBuf]) -> Result<Self, IdentityError> {
         let mut found = [None, None, None];
         for (found, name) in found.iter_mut().zip(Self::NAMES) {

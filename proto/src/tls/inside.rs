@@ -1,5 +1,5 @@
-//! Connections within one process. The worker of an embedded node and the command that runs the node use the same
-//! services as everybody, but without a certificate. Only the code that made the coordinator can give them a [`Doorway`].
+//! In-process connections. A standalone node's worker and the command that runs the node use the ordinary services,
+//! but without a certificate. Only the code that created the coordinator can give them a [`Doorway`].
 
 use std::io;
 use std::pin::Pin;
@@ -15,14 +15,14 @@ use tonic::transport::Channel;
 use super::connection::{Connection, PeerInfo};
 use super::http2;
 
-/// Connections that may wait to be accepted: a node has two users inside, a worker and a command.
+/// The accept backlog. A node has two in-process clients: a worker and a command.
 const WAITING_MAX: usize = 8;
 
-/// Where connections of this process come in. It never ends.
+/// The stream of in-process connections. It never ends.
 #[derive(Debug)]
 pub struct InsideIncoming {
     accepted: mpsc::Receiver<Connection>,
-    /// So that it does not end with the last doorway: a listener that ends takes its server with it.
+    /// Keeps the stream open after the last `Doorway` is dropped, because the server stops when its stream ends.
     _open: mpsc::Sender<Connection>,
 }
 
@@ -32,7 +32,7 @@ pub struct Doorway {
     connections: mpsc::Sender<Connection>,
 }
 
-/// A doorway, and what it leads to.
+/// Creates an in-process connector and its listener.
 pub fn doorway() -> (Doorway, InsideIncoming) {
     let (connections, accepted) = mpsc::channel(WAITING_MAX);
     let incoming = InsideIncoming {
@@ -43,7 +43,7 @@ pub fn doorway() -> (Doorway, InsideIncoming) {
 }
 
 impl Doorway {
-    /// A channel on which every request is the worker's of that number.
+    /// A channel whose requests all come from the worker with this id.
     pub fn worker(&self, worker: u64) -> Channel {
         self.channel(PeerInfo::Inside { worker })
     }
@@ -53,7 +53,7 @@ impl Doorway {
         self.channel(PeerInfo::Local { uid })
     }
 
-    /// Connected when it is first used, and again when it broke.
+    /// The channel connects at its first use, and reconnects after a failure.
     fn channel(&self, peer: PeerInfo) -> Channel {
         let connections = self.connections.clone();
         http2::endpoint("http://inside").connect_with_connector_lazy(tower::service_fn(move |_: Uri| {

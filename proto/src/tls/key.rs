@@ -1,4 +1,4 @@
-//! The private key of a node or an authority: ECDSA on P-256.
+//! The private key of a node or a CA: ECDSA on P-256.
 //!
 //! It is P-256 and not Ed25519, because people examine a TLS port with whatever tool they have. Not all browsers,
 //! proxies and FIPS builds know Ed25519 certificates. Signing takes some tens of microseconds with both.
@@ -13,48 +13,47 @@ use rcgen::{CertificateParams, DistinguishedName, PKCS_ECDSA_P256_SHA256, Public
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use zeroize::Zeroizing;
 
-/// What can go wrong with a private key.
+/// Why an operation on a private key failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// The bytes are something else.
+    /// The bytes are not a P-256 key in PKCS#8.
     #[error("not a private key on P-256 in PKCS#8")]
     Encoding,
-    /// The provider made none.
+    /// The crypto provider could not generate a key.
     #[error("make a private key")]
     Generate,
-    /// No request could be signed.
+    /// The CSR could not be signed.
     #[error("sign a certificate request")]
     Sign,
 }
 
-/// A private key. Whoever makes one keeps it: only [`Self::request`] travels.
+/// A private key. It stays with its creator, who sends only [`Self::request`].
 pub struct PrivateKey {
     pair: EcdsaKeyPair,
 }
 
 impl PrivateKey {
-    /// Makes a new one.
+    /// Generates a random P-256 key.
     pub fn generate() -> Result<Self, KeyError> {
         EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING)
             .map(|pair| Self { pair })
             .map_err(|_| KeyError::Generate)
     }
 
-    /// Reads a stored one.
+    /// Parses a key from PKCS#8 DER.
     pub fn from_pkcs8(bytes: &[u8]) -> Result<Self, KeyError> {
         EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, bytes)
             .map(|pair| Self { pair })
             .map_err(|_| KeyError::Encoding)
     }
 
-    /// The secret itself, to be stored.
+    /// Encodes the secret key as PKCS#8 DER, for storage.
     pub fn to_pkcs8(&self) -> Result<Zeroizing<Vec<u8>>, KeyError> {
         let document = self.pair.to_pkcs8v1().map_err(|_| KeyError::Encoding)?;
         Ok(Zeroizing::new(document.as_ref().to_vec()))
     }
 
-    /// A request for a certificate (PKCS#10, DER): the public key, and a signature that shows that the private one is here. It names nobody;
-    /// the coordinator decides who asks.
+    /// A CSR (PKCS#10, DER): the public key, signed as proof of possession. Its subject is empty, because the coordinator assigns the name.
     pub fn request(&self) -> Result<Vec<u8>, KeyError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -68,7 +67,7 @@ impl PrivateKey {
         Ok(der.as_ref().to_vec())
     }
 
-    /// What must be in no text.
+    /// The secret scalar, which must not appear in any output.
     #[cfg(test)]
     pub(crate) fn scalar(&self) -> Vec<u8> {
         use aws_lc_rs::encoding::AsBigEndian as _;

@@ -1,5 +1,5 @@
-//! The same services on a Unix socket, for other commands of the user whose node runs on this machine. The file system
-//! decides who may connect: the socket has mode 0600, in a folder of mode 0700. The kernel says who has connected.
+//! Serves the same services on a Unix socket, for other commands of the user who runs the node. File permissions control
+//! access: the socket has mode 0600, in a directory of mode 0700. The kernel reports the peer's user id.
 
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
@@ -22,36 +22,36 @@ use super::http2;
 /// Longest path of a socket, bytes (`unix(7)`: 108 with the final zero).
 const PATH_BYTES_MAX: usize = 107;
 
-/// Why there is no socket.
+/// Why listening on the socket failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
-    /// The path does not fit.
+    /// The path exceeds the length limit for Unix sockets.
     #[error("{0} is longer than {PATH_BYTES_MAX} bytes, which is all that a socket's path may have")]
     TooLong(PathBuf),
-    /// Others may enter the folder, or it is another user's.
+    /// The directory is accessible to other users, or belongs to another user.
     #[error("other users can enter {folder} (mode {mode:o}, owner {owner}), so they could use a socket there")]
     Exposed {
-        /// The folder.
+        /// The socket's directory.
         folder: PathBuf,
         /// Its permission bits.
         mode: u32,
-        /// Its owner.
+        /// The user id of its owner.
         owner: u32,
     },
-    /// A process answers there.
+    /// Another process listens on the socket.
     #[error("another process listens on {0}")]
     InUse(PathBuf),
-    /// Something else has the name.
+    /// The path exists, but is not a socket.
     #[error("{0} is not a socket")]
     NoSocket(PathBuf),
-    /// The system refuses.
+    /// A system call failed.
     #[error("{what} {path}")]
     File {
         /// `listen on`, …
         what: &'static str,
-        /// Where.
+        /// The socket or its directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -61,7 +61,7 @@ fn file(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LocalError
     move |source| LocalError::File { what, path, source }
 }
 
-/// Listens on a socket at `path`, and makes its folder if needed. Replaces a socket without a listener. The caller
+/// Listens on a socket at `path`, and creates its directory if needed. Replaces a stale socket. The caller
 /// holds the lock of its home, so two processes never replace the same one.
 pub fn listen(path: &Path) -> Result<LocalIncoming, LocalError> {
     if path.as_os_str().len() > PATH_BYTES_MAX {
@@ -81,11 +81,11 @@ pub fn listen(path: &Path) -> Result<LocalIncoming, LocalError> {
         return Err(exposed());
     }
     let listener = UnixListener::bind(path).map_err(file("listen on", path))?;
-    // Until here, only the folder protects the socket.
+    // Until here, only the directory's mode protects the socket.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(file("protect", path))?;
     let owner = std::fs::symlink_metadata(path).map_err(file("look at", path))?.uid();
     if owner != found.uid() {
-        // Root may enter the folder, but its owner decides what is in it.
+        // Root may enter another user's directory, but that user controls its contents.
         std::fs::remove_file(path).map_err(file("remove", path))?;
         return Err(exposed());
     }
@@ -132,7 +132,7 @@ impl Stream for LocalIncoming {
             }
             let accepted = ready!(this.listener.poll_accept(cx));
             match accepted.and_then(|(stream, _)| stream.peer_cred().map(|cred| (stream, cred.uid()))) {
-                // The file system admits nobody else. If it ever fails, this check remains.
+                // File permissions already exclude other users. This check is defence in depth.
                 Ok((stream, uid)) if uid == this.owner || uid == 0 => {
                     return Poll::Ready(Some(Ok(Connection::new(stream, PeerInfo::Local { uid }))));
                 }

@@ -1,20 +1,19 @@
-//! Lets two processes of a cluster prove to each other who they are.
+//! Mutual TLS between the processes of a cluster.
 //!
-//! Every cluster has its own authority. A node (a coordinator or a worker) has a certificate of that authority with the node's name.
-//! Programs and people have a token, and know the authority. There is only TLS 1.3 with one provider (aws-lc-rs). The acceptor and
+//! Every cluster has its own CA. A node (a coordinator or a worker) has a certificate from that CA with the node's name.
+//! API clients have a token, and pin the CA. There is only TLS 1.3 with one provider (aws-lc-rs). The acceptor and
 //! the connector are our own, because certificates must change without a restart, and a removed node must be refused at once.
 //!
 //! These rules hold:
-//! 1. A client talks only to a server with a certificate of the expected authority, cluster and role. Addresses and DNS
-//!    decide nothing ([`verify`]).
+//! 1. A client talks only to a server with a certificate of the expected CA, cluster and role. Addresses and DNS decide nothing ([`verify`]).
 //! 2. A server asks for a certificate, but accepts clients without one. Every request carries a [`PeerInfo`] that says
 //!    which kind of client it is. A certificate that is shown must be valid. Coordinators accept workers with an expired
 //!    certificate only for its renewal ([`Acceptor::for_renewals`]).
 //! 3. No session is resumed, because nobody would check the certificate again, its expiry or a removal.
-//! 4. Silent and slow clients cost limited memory and time, and block nobody ([`accept`]).
-//! 5. A private key is only in a file that its owner alone can read, and in memory that is cleared. No text contains it.
+//! 4. Idle and slow clients cost bounded memory and time, and block nobody ([`accept`]).
+//! 5. A private key is only in a file that its owner alone can read, and in memory that is zeroised. No output contains it.
 //!
-//! Read `name` (names), `certificate` and `identity` (what a node has), `verify` (what is believed), then `accept` and
+//! Read `name` (names), `certificate` and `identity` (what a node has), `verify` (what is trusted), then `accept` and
 //! `connect`. `contact` is the first contact by a fingerprint. `local` serves the same on a Unix socket, and `inside`
 //! within one process. `upgrade` is for clients of other protocols than ours.
 
@@ -57,13 +56,12 @@ pub use shared::SharedIdentity;
 pub use upgrade::Upgrade;
 pub use verify::{NothingRevoked, Revocations, Trust, VerifyError};
 
-/// What both sides say they speak after the handshake.
 const ALPN: &[u8] = b"h2";
-/// TLS 1.3 and nothing before: every process that talks here is ours.
+/// TLS 1.3 only: every peer is our own program, so no older version is needed.
 const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
-/// The only provider, with the hybrid key exchange first. Keys of vaults travel here, and must stay secret as long as
-/// backups are kept. So somebody who records the traffic today must not read it with a later quantum computer.
+/// The only provider, with the post-quantum hybrid key exchange first. Vault keys travel here, and must stay secret as long as
+/// backups are kept. So traffic recorded today must resist a later quantum computer.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider {
         kx_groups: vec![

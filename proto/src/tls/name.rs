@@ -5,18 +5,18 @@ use std::str::FromStr;
 
 use tresor_vocabulary::ids::{hex, unhex};
 
-/// What a node is for.
+/// A node's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Holds the log, decides.
+    /// Keeps the replicated log, and schedules jobs.
     Coordinator,
-    /// Moves data.
+    /// Reads disks and writes stores.
     Worker,
 }
 
 impl Role {
-    /// All of them.
+    /// Both roles, for parsing and iteration.
     pub const ALL: [Self; 2] = [Self::Coordinator, Self::Worker];
 
     /// `coordinator` or `worker`.
@@ -48,7 +48,7 @@ impl FromStr for Role {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} does not name a node of a cluster")]
 pub struct NameError {
-    /// What was found, shortened.
+    /// The input, truncated.
     pub text: String,
 }
 
@@ -60,22 +60,22 @@ impl NameError {
     }
 }
 
-/// Who a certificate was made for. A number is never given twice within a role.
+/// The node that a certificate names. An id is never reused within a role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PeerName {
-    /// The cluster.
+    /// The cluster's random id.
     pub cluster: [u8; 16],
-    /// What it is for.
+    /// Whether the node is a coordinator or a worker.
     pub role: Role,
-    /// Which one: the number of a coordinator or of a worker.
+    /// The coordinator's or worker's id.
     pub id: u64,
 }
 
 impl PeerName {
-    /// The scheme of such names. A certificate has one name of it.
+    /// The URI scheme of node names. A certificate has exactly one name with it.
     pub const SCHEME: &'static str = "tresor://";
 
-    /// The role and the number, for people who know which cluster they talk about: `worker 7`.
+    /// The role and the id, without the cluster: `worker 7`.
     pub fn short(&self) -> String {
         format!("{} {}", self.role, self.id)
     }

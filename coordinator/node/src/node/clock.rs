@@ -1,75 +1,74 @@
-//! The cluster's clock. The leader keeps it, and stamps the log's entries.
+//! The cluster's clock, with which the leader timestamps log entries. This module is pure: all clocks are arguments.
 //!
-//! A stamp is the stamp before plus the monotonic time since then, corrected slowly towards the leader's wall clock. So if the wall clock jumps,
-//! the cluster's clock does not. Instead there is an alarm, and nothing expires until a person has looked. Pure: all clocks are arguments.
+//! A timestamp is the previous one plus the elapsed monotonic time, slewed towards the leader's wall clock. If the wall clock steps,
+//! the cluster's clock does not. The leader raises an alarm instead, and nothing expires until an operator confirms the clock.
 //!
-//! A program cannot tell two cases apart: all coordinators were off for a while, or the wall clock of the starting one is wrong. In the first
-//! case backups have to go on. So after a start the stamps follow the wall clock at once, and only a jump beyond [`ABSENCE_MS`] raises the
-//! alarm. A smaller wrong jump does no lasting harm, because points that it hides can be shown again for as long (`crate::state::UNDO_MS`).
+//! At startup, downtime of all coordinators looks the same as a wrong wall clock, and backups must go on after downtime.
+//! So after a start, timestamps follow the wall clock at once, and only a jump beyond [`ABSENCE_MS`] raises the alarm.
+//! A smaller wrong jump does no lasting harm: the points that it soft-deletes can be undeleted for as long (`crate::state::UNDO_MS`).
 //!
-//! After a start the stamps follow the wall clock even while the alarm is on. Otherwise all points after a second rest
+//! After a start, timestamps follow the wall clock even while the alarm is on. Otherwise all points after a second downtime
 //! would have the same date, and a restore by date would return the wrong one. Nothing expires meanwhile.
 //!
-//! **After a cluster was off**, its leader believes the clock again without a person ([`Agreement`]). A bad time server may have
-//! set every clock a year ahead meanwhile, and no program can tell. So a wrong clock costs data only if it lasts for eight days:
-//! - For a day nothing expires. During that day, every clock that the leader hears has to agree with the log's time.
-//!   The leader's monotonic clock measures the day, and a new or restarted leader begins it again.
-//! - For seven more days, retention removes only points that can be shown again, and no point is given up ([`crate::lead::pass::expired_points`]).
-//! - If somebody corrects a clock in these days, it steps. Each step raises the alarm, even if another one is in doubt.
+//! **After cluster downtime**, the leader trusts the clock again without an operator ([`Agreement`]). A bad time server may have
+//! set every clock a year ahead meanwhile, which no program can detect. So a wrong clock loses data only if it lasts for eight days:
+//! - For one day nothing expires. During that day, every clock reported to the leader must agree with the log's time.
+//!   The leader's monotonic clock measures the day, and a new or restarted leader starts it over.
+//! - For seven more days, retention only soft-deletes points, and no point is purged ([`crate::lead::pass::expired_points`]).
+//! - A clock that is corrected in these days steps. Each step raises the alarm, even if an earlier step is unconfirmed.
 //!
-//! This counts only for times without a leader. If a leader saw a clock step, that clock was wrong before the step, or is wrong now. The audit
-//! trail knows the difference ([`State::has_only_rested`](crate::state::State::has_only_rested)), so the rule also holds after a change of leaders.
+//! This applies only to periods without a leader. If a leader saw a clock step, that clock was wrong before the step, or is wrong now. The audit
+//! trail records the difference ([`State::has_only_rested`](crate::state::State::has_only_rested)), so the rule survives a leader change.
 //!
-//! **A home** has only its own clock, and mostly rests. Each command is a new leader, and a sleeping machine stops its monotonic
-//! clock. So the stamps follow the wall clock whenever it is later. They go back with it if the log shows that an earlier clock
-//! was ahead ([`State::clock_was_ahead`](crate::state::State::clock_was_ahead)). So a point has the date that a person would give
-//! it. Expiry believes a long step only when another command has found the same time (`process::clock`).
+//! **A standalone node** has only its own clock, and is mostly down. Each command is a new leader, and a suspended host stops its monotonic
+//! clock. So timestamps follow the wall clock whenever it is later. They also follow it back if the log shows that an earlier clock
+//! was ahead ([`State::clock_was_ahead`](crate::state::State::clock_was_ahead)). A point thus has the date that the user expects.
+//! Expiry trusts a long step only after another command has seen the same time (`process::clock`).
 
 use std::time::Duration;
 
 use crate::state::UNDO_MS;
 use crate::state::entry::Time;
 
-/// A step of the wall clock that raises the alarm while this process leads, milliseconds.
+/// A larger wall clock step raises the alarm while this process leads, in milliseconds.
 pub const STEP_MS: i64 = 3600 * 1000;
-/// A step over a time without a leader that raises it, milliseconds.
+/// A larger step across a period without a leader raises the alarm, in milliseconds.
 pub const ABSENCE_MS: i64 = UNDO_MS;
-/// A leader whose wall clock differs by more from the median of the members' does not look at it, milliseconds.
+/// A leader ignores its wall clock if that differs from the members' median by more than this, in milliseconds.
 pub const DIFFERENCE_MS: i64 = 60 * 1000;
-/// After how long without another step a long one is believed, where no person has said that the clock is right. By then whatever sets clocks has done so.
+/// An unconfirmed long step is trusted after this time without another step. By then time synchronisation has corrected the clocks.
 pub const STEADY: Duration = Duration::from_secs(24 * 3600);
-/// An [`Agreement`] that has lasted counts as one of so many milliseconds from then on: an hour short of a day.
+/// A completed [`Agreement`] is reset to this age, so it completes again an hour later.
 const LASTED_MS: u64 = 23 * 3600 * 1000;
-/// Stamps follow the wall clock by an eighth of the time that passes. They run 12.5 % faster or slower until they meet it.
+/// The slew rate: timestamps run up to an eighth (12.5 %) faster or slower until they meet the wall clock.
 const DRAW: i64 = 8;
 
-/// What to stamp with.
+/// The timestamp for the next log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// The time of the entry.
     pub now: Time,
-    /// The alarm to raise first: by how much the wall clock is off, milliseconds.
+    /// The wall clock's offset in milliseconds, if an alarm must be raised before the entry.
     pub alarm: Option<i64>,
-    /// It is earlier than the stamp before: the log has to be told first.
+    /// The timestamp is earlier than the previous one, so an entry must first set the log's clock back.
     pub is_back: bool,
 }
 
-/// Keeps the stamps of one leadership.
+/// Issues timestamps while this member leads.
 #[derive(Debug, Clone)]
 pub struct Clock {
     last: Time,
     last_ms: u64,
-    /// No wall clock was believed since the leadership began.
+    /// No wall clock reading has been trusted since this member became leader.
     fresh: bool,
-    /// A difference that a person has seen and accepted, or that has raised the alarm already.
+    /// An offset that an operator has accepted, or that has already raised the alarm.
     known_off: i64,
     was_stopped: bool,
-    /// Of a home whose clock stepped forward while this process ran: the time that it would have without the step.
+    /// Standalone mode, after a forward clock step during this process: the time that it would be without the step.
     without_step: Option<Time>,
 }
 
 impl Clock {
-    /// Begins a leadership: `last` is the newest stamp in the log, `now_ms` the monotonic clock.
+    /// Starts the clock of a new leader. `last` is the newest timestamp in the log, and `now_ms` the monotonic clock.
     pub fn new(last: Time, now_ms: u64) -> Self {
         Self {
             last,
@@ -81,26 +80,25 @@ impl Clock {
         }
     }
 
-    /// Returns the next stamp. `wall` is this machine's wall clock. `off_median` is the median of the other members'
-    /// wall clocks, minus this one. `stopped` says whether the alarm is on.
+    /// Returns the next timestamp. `wall` is this host's wall clock. `off_median` is the median offset of the members' wall clocks from it.
+    /// `stopped` says whether the alarm is on.
     pub fn stamp(&mut self, now_ms: u64, wall: Time, off_median: i64, stopped: bool) -> Stamp {
         let (passed, expected) = self.pass(now_ms);
         let off = wall.0.saturating_sub(expected.0);
         let confirmed = self.was_stopped && !stopped;
         self.was_stopped = stopped;
-        // Without an earlier stamp there is nothing else to follow.
+        // Without an earlier timestamp, the wall clock is the only source.
         let trusted = off_median.saturating_abs() <= DIFFERENCE_MS || self.last == Time(0);
         let fresh = trusted && std::mem::take(&mut self.fresh);
         let mut alarm = None;
         let now = if !trusted {
             expected
         } else if confirmed {
-            // A person has looked, so the wall clock is right or as they want it. Or all clocks agreed for a day after
-            // a rest. Stamps never go back here; they run slower.
+            // An operator confirmed the wall clock, or all clocks agreed for a day after downtime. Timestamps never go back here; they run slower.
             self.known_off = off.min(0);
             expected.max(wall)
         } else if fresh && off >= 0 {
-            // Nothing comes before the first stamp, so there was no time without a leader.
+            // The first timestamp has no predecessor, so there was no period without a leader.
             if off > ABSENCE_MS && self.last != Time(0) {
                 alarm = Some(off);
             }
@@ -108,7 +106,7 @@ impl Clock {
         } else {
             let strange = off.saturating_sub(self.known_off).saturating_abs() > STEP_MS;
             if strange {
-                // Report another step while one is in doubt, because confirming the first says nothing about the second. A clock that returns is no new step.
+                // Report a second step while the first is unconfirmed: a confirmation covers only one. A clock that returns is no new step.
                 alarm = (!stopped || off.saturating_abs() > STEP_MS).then_some(off);
                 self.known_off = off;
             }
@@ -126,7 +124,7 @@ impl Clock {
         }
     }
 
-    /// The next stamp of a home. `was_ahead` says whether the log tells that its clock was ahead before, where `wall` is earlier than it should be.
+    /// Returns the next timestamp in standalone mode. If `wall` is earlier than expected, `was_ahead` says whether the log's clock was ahead.
     pub fn stamp_at_home(
         &mut self,
         now_ms: u64,
@@ -137,7 +135,7 @@ impl Clock {
         let (passed, expected) = self.pass(now_ms);
         let off = wall.0.saturating_sub(expected.0);
         if self.was_stopped && !stopped {
-            // The person who looked knows about it.
+            // The operator who confirmed the clock has accepted this offset.
             self.known_off = off.min(0);
         }
         self.was_stopped = stopped;
@@ -151,11 +149,11 @@ impl Clock {
         self.without_step = before;
         let is_undone = before.is_some_and(|before| wall.0.saturating_sub(before.0).saturating_abs() <= STEP_MS);
         if self.last == Time(0) || off > STEP_MS || fresh && off >= 0 {
-            // While the process runs, a clock steps if somebody sets it, or if the machine has slept.
+            // While the process runs, the clock steps if somebody sets it, or if the host was suspended.
             let alarm_from = if fresh { ABSENCE_MS } else { STEP_MS };
-            // Report a long step even while an earlier one is in doubt. Confirming that one must not confirm this one.
+            // Report a long step even while an earlier one is unconfirmed. Confirming that one must not confirm this one.
             let is_told = off > ABSENCE_MS || off > alarm_from && !stopped;
-            // Nothing comes before the first stamp.
+            // The first timestamp has no predecessor, so it is no step.
             stamp.alarm = (is_told && self.last != Time(0)).then_some(off);
             stamp.now = wall;
             self.known_off = 0;
@@ -172,7 +170,7 @@ impl Clock {
                 self.known_off = 0;
                 self.without_step = None;
             } else {
-                // The clock is behind, so the last stamp is nearer to the truth.
+                // The wall clock is behind, so the last timestamp is more accurate.
                 stamp.alarm = (!stopped).then_some(off);
                 self.known_off = off;
             }
@@ -181,7 +179,7 @@ impl Clock {
         stamp
     }
 
-    /// How much time has passed since the stamp before, and what the next one is by that alone.
+    /// Returns the monotonic time since the previous timestamp, and the next timestamp without any correction.
     fn pass(&mut self, now_ms: u64) -> (i64, Time) {
         let passed = i64::try_from(now_ms.saturating_sub(self.last_ms)).unwrap_or(i64::MAX);
         self.last_ms = now_ms;
@@ -189,17 +187,17 @@ impl Clock {
     }
 }
 
-/// Since when all clocks of a cluster have shown the log's time.
+/// Tracks how long all clocks of a cluster have agreed with the log's time.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Agreement {
     since: Option<u64>,
 }
 
 impl Agreement {
-    /// Whether they have for a day. Once they have, the answer is yes once an hour, so that who asks may look at more before it believes them.
+    /// Whether the clocks have agreed for a day. From then on it returns `true` once an hour, so the caller can repeat its further checks.
     ///
-    /// `coordinators` has the clocks of all coordinators that were heard, including this one, and `workers` those of workers. Each is
-    /// minus the log's time, in milliseconds. `members` is the number of coordinators in the cluster. Too few clocks agree on nothing.
+    /// `coordinators` (including this one) and `workers` hold the reported clock offsets from the log's time, in milliseconds.
+    /// `members` is the number of coordinators in the cluster. Agreement needs the clocks of a majority of them.
     pub fn has_lasted(
         &mut self,
         now_ms: u64,
@@ -221,8 +219,8 @@ impl Agreement {
     }
 }
 
-/// The median of the members' wall clocks minus ours: our own difference, 0, counts too. Of an even number the one farther from ours: where two clocks
-/// disagree and nobody else was heard of, neither is believed.
+/// The median offset of the members' wall clocks from ours, including our own offset of 0. For an even count, returns the middle
+/// value farther from ours. So if only two clocks are known and they disagree, neither is trusted.
 pub fn median(mut others: Vec<i64>) -> i64 {
     others.push(0);
     others.sort_unstable();

@@ -1,10 +1,9 @@
-//! A coordinator without sockets: Raft, the state, the cluster's clock, and what a leader does by itself. The caller drives it.
+//! A coordinator without sockets: Raft, the state, the cluster's clock, and the leader's periodic maintenance. The caller drives it.
 //!
 //! It has no clock, network, thread or disk of its own. The caller passes the time ([`Now`]) and what arrives, and sends what the driver returns.
-//! So the task for real clients and the simulations run the same code. Some methods only pass a call on to Raft's core, for the same reason.
+//! So the production task and the simulations run the same code. Some methods only forward a call to the Raft core, for the same reason.
 //!
-//! Every question gets exactly one answer, with the question's number. If the driver fails, there are no more answers,
-//! and the remaining requests may have happened or not.
+//! Every request gets exactly one answer, with the request's number. If the driver fails, pending requests get none, and their outcome is unknown.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -44,104 +43,92 @@ use crate::store::{Store, StoreError};
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests;
 
-/// How long a tick is, milliseconds: with [`Config::new`] a leader is missed after one to two seconds.
+/// The tick length, in milliseconds. With [`Config::new`], the election timeout is one to two seconds.
 pub const TICK_MS: u64 = 100;
-/// How often a leader looks for leases that have ended and backups that are due, milliseconds: half of what an interval of a second would need.
+/// How often a leader checks for expired leases and due backups, in milliseconds: half of what a one-second interval would need.
 const UPKEEP_MS: u64 = 500;
-/// How often a leader looks for points that expire, and for catalogues that are behind, milliseconds.
+/// How often a leader checks for expired points and outdated catalogues, in milliseconds.
 const EXPIRY_MS: u64 = 1000;
 /// How long a read waits for a leader, ticks.
 const READ_TICKS: u32 = 80;
-/// A member that was not heard of for so many ticks counts as out of reach.
+/// A member counts as unreachable after this many ticks without a message.
 const SILENT_TICKS: u64 = 20;
 
-/// What time it is, where the driver runs.
+/// A reading of the local clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
     /// A monotonic clock, milliseconds.
     pub ms: u64,
-    /// The wall clock.
     pub wall: Time,
 }
 
-/// What a member says of itself with every message.
+/// What a member reports about itself with every message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sender {
     /// Its wall clock minus ours when the message came, milliseconds.
     pub clock_ms: i64,
-    /// The newest form of entries that it knows.
+    /// The newest log version that it supports.
     pub form: u16,
 }
 
-/// Something that is asked.
+/// A request to the driver.
 #[derive(Debug, Clone)]
 #[expect(clippy::large_enum_variant, reason = "most are changes, and each is moved once")]
 pub enum Ask {
-    /// A change.
     Change {
-        /// For whom.
         actor: Actor,
-        /// Under which key.
         key: Option<IdempotencyKey>,
-        /// What.
         command: Command,
     },
-    /// To read what is at least as new as the question.
+    /// A read barrier: waits until the local state is at least as new as this request.
     Barrier,
-    /// A change of the members.
     Membership(Membership),
-    /// To give the lead to another one; to whom does not matter if none is named.
+    /// Transfers leadership to the named member, or to any other if none is named.
     Transfer(Option<MemberId>),
 }
 
-/// What came of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// A change was applied.
     Applied(Applied),
-    /// Whatever it was, it is done.
     Done,
 }
 
-/// Under which number something was asked, and what came of it.
+/// A request's number and its result.
 pub type Answered = (u64, Result<Answer, NodeError>);
 
-/// What is to be done after [`Driver::process`], and what happened.
+/// The output of [`Driver::process`].
 pub struct Did<V> {
     /// Messages to send; they may be lost.
     pub messages: Vec<Outgoing>,
     /// Snapshots to send; each is reported with [`Core::report_snapshot`].
     pub snapshots: Vec<SendSnapshot<V>>,
-    /// Answers.
     pub answers: Vec<Answered>,
-    /// Who leads, if that changed.
+    /// The new leadership, if it changed.
     pub leadership: Option<Leadership>,
-    /// The members and where they are, if that changed.
+    /// The members and their addresses, if they changed.
     pub members: Option<Vec<(MemberId, String)>>,
-    /// The state is another object than before.
+    /// A snapshot replaced the state object.
     pub restored: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum For {
-    /// Somebody's question, under its number.
+    /// A caller's request, by its number.
     Asked(u64),
-    /// The leader's own upkeep.
+    /// The leader's own maintenance.
     Upkeep,
 }
 
-/// What a leader does by itself, beyond what it is asked.
+/// The periodic maintenance that a leader does without a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Upkeep {
-    /// What is due begins, what is old expires, catalogues are put, leases end, slots of the index are granted.
+    /// Starts due jobs, expires points and leases, uploads catalogues, and assigns index slots.
     #[default]
     All,
-    /// Leases end and catalogues are put. Space is freed where a command wants it. Nothing else happens: the coordinator stands for one command of a person, who
-    /// asked for nothing more.
+    /// For a coordinator that runs for one command. Only expires leases, uploads catalogues, and collects garbage if the command asks for it.
     Own,
 }
 
-/// A coordinator.
 pub struct Driver<T: Tables> {
     core: Core<StateMachine, T>,
     presence: Arc<Mutex<Presence>>,
@@ -151,17 +138,17 @@ pub struct Driver<T: Tables> {
     plans: Plans,
     cursor: Cursor,
     moves: Moves,
-    /// While it is in charge.
+    /// Set while this member is in charge as leader.
     clock: Option<Clock>,
     /// Other members' wall clocks minus ours, milliseconds.
     clocks: BTreeMap<MemberId, i64>,
     agreement: Agreement,
-    /// Another coordinator has led since this process began, or this one has before: the log's clock ran.
+    /// Another coordinator has led since this process started, or this one has led before. So the log's clock was running.
     has_seen_leader: bool,
-    /// The forms of entries that other members know.
+    /// The newest log version that each other member supports.
     forms: BTreeMap<MemberId, u16>,
     waiting: BTreeMap<Ticket, For>,
-    /// Proposals of the upkeep that wait: no more are made meanwhile, so that nothing is proposed twice by one leader.
+    /// Pending maintenance proposals. No more are made meanwhile, so that one leader proposes nothing twice.
     upkeep_waiting: usize,
     upkeep_at: u64,
     expiry_at: u64,
@@ -170,7 +157,7 @@ pub struct Driver<T: Tables> {
 }
 
 impl<T: Tables> Driver<T> {
-    /// Starts a member with what its store has.
+    /// Starts a member from its store.
     pub fn open(config: Config, store: Store<T>) -> Result<Self, CoreError> {
         Ok(Self {
             core: Core::open(config, store)?,
@@ -195,17 +182,16 @@ impl<T: Tables> Driver<T> {
         })
     }
 
-    /// What it does by itself from now on.
     pub fn set_upkeep(&mut self, upkeep: Upkeep) {
         self.upkeep = upkeep;
     }
 
-    /// Says that its one worker is in the same process, always.
+    /// Selects standalone mode, in which the only worker runs in this process.
     pub fn set_embedded(&mut self) {
         self.is_embedded = true;
     }
 
-    /// How long it waits for workers when it leads.
+    /// Sets how long the leader waits for workers.
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
     }
@@ -215,37 +201,36 @@ impl<T: Tables> Driver<T> {
         self.moves.set_count(count);
     }
 
-    /// What is known of workers; shared with who serves them.
+    /// The status of workers, shared with the service that they call.
     pub fn presence(&self) -> Arc<Mutex<Presence>> {
         Arc::clone(&self.presence)
     }
 
-    /// The state, shared. Another object after [`Did::restored`].
+    /// The shared state. After [`Did::restored`], this is a new object.
     pub fn state(&self) -> Arc<RwLock<State>> {
         self.core.machine().shared()
     }
 
-    /// Who this is.
     pub fn me(&self) -> MemberId {
         self.core.id()
     }
 
-    /// A row as it is on the disk; for those that are nowhere else.
+    /// Reads a row from disk, for rows that are not kept in memory.
     pub fn row(&self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.core.store().row(table, key)
     }
 
-    /// Raft's own view, for tests and metrics.
+    /// The Raft core, for tests and metrics.
     pub fn core(&self) -> &Core<StateMachine, T> {
         &self.core
     }
 
-    /// For snapshots, and for what could not be sent: both are Raft's alone.
+    /// The Raft core, for snapshots and for reporting unsent messages. Both concern only Raft.
     pub fn core_mut(&mut self) -> &mut Core<StateMachine, T> {
         &mut self.core
     }
 
-    /// Where the members are.
+    /// The members and their addresses.
     pub fn members(&self) -> Vec<(MemberId, String)> {
         let membership = self.core.membership();
         membership
@@ -255,7 +240,7 @@ impl<T: Tables> Driver<T> {
             .collect()
     }
 
-    /// Takes a question. Its answer comes out of [`Self::process`].
+    /// Submits a request. [`Self::process`] returns its answer.
     pub fn ask(&mut self, number: u64, ask: Ask, now: Now) {
         if matches!(ask, Ask::Barrier) && !holds(Rule::Barrier) {
             self.answers.push((number, Ok(Answer::Done)));
@@ -305,7 +290,7 @@ impl<T: Tables> Driver<T> {
         let stamp = self.stamp(&mut clock, &read(&shared), now);
         self.clock = Some(clock);
         let turn = stamp.is_back.then_some(Command::TurnClockBack { to: stamp.now });
-        // Only a single coordinator turns its clock back, so nobody else has to know this form of entries.
+        // Only a standalone coordinator sets its clock back, so no other member has to support this log version.
         let newest = turn.as_ref().map_or(0, Command::form).max(*raise.end());
         for to in *raise.start()..=newest {
             self.propose_first(stamp.now, Command::RaiseVersion { to })?;
@@ -348,7 +333,7 @@ impl<T: Tables> Driver<T> {
         self.core.propose(entry.encode()).map_err(not_proposed)
     }
 
-    /// Other members that do not know all that this program knows, or have not said so, and what they know.
+    /// The capabilities of other members that support less than this program, or have not reported their log version.
     fn behind(&self) -> BTreeMap<MemberId, Skills> {
         let raised = read(&self.core.machine().shared()).marks().form;
         let members = self.core.membership().members.keys().copied();
@@ -373,7 +358,7 @@ impl<T: Tables> Driver<T> {
         clock.stamp(now.ms, now.wall, off, stopped)
     }
 
-    /// Proposes what has to be in the log before something else.
+    /// Proposes an entry that must precede another one in the log.
     fn propose_first(&mut self, now: Time, command: Command) -> Result<(), NodeError> {
         let entry = Entry {
             now,
@@ -414,7 +399,7 @@ impl<T: Tables> Driver<T> {
         }
     }
 
-    /// Lets [`TICK_MS`] pass.
+    /// Advances time by [`TICK_MS`].
     pub fn tick(&mut self, now: Now) {
         self.core.tick();
         if self.clock.is_none() || self.upkeep_waiting > 0 {
@@ -456,27 +441,26 @@ impl<T: Tables> Driver<T> {
                 commands
             }));
             commands.extend(self.believes_its_clock(now).then_some(Command::BelieveClock));
-            // A home has one host.
+            // Standalone mode has only one host.
             if upkeep == Upkeep::All && !self.is_embedded {
                 commands.extend(self.look(now, |state, _, _, _, _| hosts::due(state).into_iter().collect()));
             }
         }
         for command in commands {
-            // What finds no room now is found again next time.
+            // A command that does not fit into the queue is found again by the next pass.
             match self.propose(Actor::Cluster, None, command, now) {
                 Ok(ticket) => {
                     self.waiting.insert(ticket, For::Upkeep);
                     self.upkeep_waiting += 1;
                 }
-                // A coordinator of an earlier version does not know this one.
+                // An older coordinator does not support this command's log version.
                 Err(NodeError::Refused(_)) => {}
                 Err(_) => break,
             }
         }
     }
 
-    /// Whether the clock of a cluster that was off is believed by now ([`super::clock`] has the argument). That of a home has rules of its own
-    /// (`process::clock`).
+    /// Whether the clock can be trusted again after cluster downtime (see [`super::clock`]). Standalone mode has its own rules (`process::clock`).
     fn believes_its_clock(&mut self, now: Now) -> bool {
         let shared = self.core.machine().shared();
         let state = read(&shared);
@@ -510,14 +494,14 @@ impl<T: Tables> Driver<T> {
         let Some(mut clock) = self.clock.clone() else {
             return Vec::new();
         };
-        // This only looks. The clock advances with the next proposal.
+        // This reads a copy of the clock. The real one advances with the next proposal.
         let at = self.stamp(&mut clock, &state, now).now;
         let mut presence = locked(&self.presence);
         let kept = (&mut self.cursor, &mut self.moves);
         decide(&state, &self.plans, &mut presence, kept, at)
     }
 
-    /// Takes a message of another member, whose number its certificate proved, and what it says of itself.
+    /// Accepts a message from another member. The sender's certificate has authenticated `from`.
     pub fn receive(&mut self, from: MemberId, message: &[u8], sender: Sender) -> Result<(), Refused> {
         self.core.receive(from, message)?;
         self.clocks.insert(from, sender.clock_ms);
@@ -525,7 +509,7 @@ impl<T: Tables> Driver<T> {
         Ok(())
     }
 
-    /// Does everything that follows from what was handed over since the last time.
+    /// Processes all inputs since the last call.
     pub fn process(&mut self, now: Now) -> Result<Did<T::View>, CoreError> {
         let output = self.core.process()?;
         for ticket in output.unclear {
@@ -580,7 +564,7 @@ impl<T: Tables> Driver<T> {
                     ..
                 })) = answer
                 {
-                    // Two leaders saw the same, and the log accepted one of them.
+                    // Two leaders proposed the same command, and the state accepted only one.
                     tracing::debug!(%refusal, "the state did not need what the leader proposed");
                 }
             }
@@ -598,14 +582,14 @@ impl<T: Tables> Driver<T> {
             };
             self.clock = Some(Clock::new(last, now.ms));
             self.agreement = Agreement::default();
-            // This leader does not know what the one before knew about workers, so leases get their full length.
+            // A new leader lacks its predecessor's knowledge of workers, so leases restart at their full length.
             *locked(&self.presence) = match self.upkeep {
                 Upkeep::Own => Presence::of_one_command(),
                 Upkeep::All if self.is_embedded => Presence::of_one_process(),
                 Upkeep::All => Presence::of_new_leader(now.ms, applied, self.timing),
             };
             self.moves.begin(now.ms);
-            // Do this before anybody asks for work. Owners of slots have not reported yet, and perhaps all machines were just switched on.
+            // Do this before any worker asks for work. Slot owners have not reported yet, and all hosts may have just started.
             let shared = self.core.machine().shared();
             let state = read(&shared);
             let mut presence = locked(&self.presence);
@@ -630,7 +614,7 @@ impl<T: Tables> Driver<T> {
         })
     }
 
-    /// How this member stands.
+    /// The Raft status, as this member sees it.
     pub fn standing(&self) -> Standing {
         let status = self.core.status();
         let me = self.core.id();
@@ -659,7 +643,7 @@ impl<T: Tables> Driver<T> {
             applied: status.applied.index,
             first: status.first_index,
             members,
-            // The sender and the receiver count them.
+            // The task that sends and receives snapshots fills these in.
             snapshots: SnapshotCounts::default(),
         }
     }
@@ -669,13 +653,12 @@ impl<T: Tables> Driver<T> {
         self.core.store().last_index()
     }
 
-    /// The index that was applied last.
     pub fn applied(&self) -> u64 {
         self.core.store().applied().index
     }
 }
 
-/// Why a change waits for an upgrade.
+/// The refusal of a change that needs an upgrade of the members in `behind`.
 fn too_old(state: &State, behind: &[MemberId]) -> Refusal {
     let name = |id: &MemberId| {
         let member = state.members().get(id);

@@ -4,15 +4,15 @@ use tresor_vocabulary::ids::MemberId;
 
 use crate::state::reply::Refusal;
 
-/// Why a change or a read did not happen, or is not known to have.
+/// Why a change or a read failed, or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
-    /// The state refused it: final.
+    /// The state machine refused the change. This is final.
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error("this coordinator does not lead{}", .0.map(|id| format!("; coordinator {id} does")).unwrap_or_default())]
     NotLeader(Option<MemberId>),
-    /// Leadership was lost before the change was seen committed: it may have happened or not. Ask again under the same key.
+    /// Leadership was lost before the commit was seen, so the outcome is unknown. Retry with the same idempotency key.
     #[error("the leader changed before it could answer")]
     Unclear,
     #[error("no majority of the coordinators answered in time")]

@@ -13,9 +13,9 @@ use crate::state::command::Command;
 use crate::state::entry::{Actor, IdempotencyKey};
 use crate::state::reply::Reply;
 
-/// Changes and reads that wait for the node's task. Beyond, callers are told that it is busy.
+/// Most requests queued for the node's task. Further callers get `NodeError::Busy`.
 pub(crate) const REQUESTS_MAX: usize = 4096;
-/// How long a change or a read waits for a majority: a new leader is found in less.
+/// How long a change or a read waits for a majority. An election takes less.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Who leads, as far as this member knows.
@@ -28,37 +28,34 @@ pub struct Leadership {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The index of its entry. For a change that was sent again, of the second entry.
+    /// The index of the log entry. For a retried change, this is the retry's entry.
     pub index: u64,
     pub reply: Reply,
 }
 
-/// What can be done with the members.
+/// A membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Membership {
-    /// Adds one: it learns first, and votes as soon as it has caught up.
+    /// Adds a learner, which becomes a voter as soon as it has caught up.
     Add {
-        /// Its number.
         member: MemberId,
-        /// Where it is.
         address: String,
     },
-    /// Removes one for good.
+    /// Removes a member permanently.
     Remove {
-        /// Its number.
         member: MemberId,
     },
 }
 
-/// How a member stands, as one of them knows it.
+/// One member's status, as the local member sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStanding {
     pub member: MemberId,
-    /// Whether it votes; else it learns.
+    /// Whether it is a voter, and not a learner.
     pub votes: bool,
-    /// How far its log is known to agree; only the leader knows it of others.
+    /// Raft's match index. Only the leader knows it for other members.
     pub matched: u64,
-    /// Whether it was heard of lately.
+    /// Whether a message from it arrived recently.
     pub reachable: bool,
     /// Its wall clock minus ours, milliseconds.
     pub clock_ms: i64,
@@ -74,40 +71,37 @@ pub struct Standing {
     pub snapshots: SnapshotCounts,
 }
 
-/// Snapshots to and from other members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SnapshotCounts {
-    /// That arrived there.
+    /// Snapshots delivered to other members.
     pub sent: u64,
-    /// That did not.
+    /// Snapshots that could not be delivered.
     pub failed: u64,
-    /// That came here and were whole.
+    /// Snapshots received completely.
     pub received: u64,
 }
 
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most are changes, and each is moved once")]
 pub enum Request {
-    /// Something for the driver.
     Ask {
         ask: Ask,
         answer: oneshot::Sender<Result<Answer, NodeError>>,
     },
-    /// How it stands.
     Standing { answer: oneshot::Sender<Standing> },
-    /// Rows as they are on the disk.
+    /// Reads rows from disk, by table and key.
     Rows {
         places: Vec<(u8, Vec<u8>)>,
         answer: oneshot::Sender<Result<Vec<Option<Vec<u8>>>, NodeError>>,
     },
 }
 
-/// Speaks to the node's task. Cheap to clone.
+/// Sends requests to the node's task. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Handle {
     me: MemberId,
     requests: mpsc::Sender<Request>,
-    /// The present state: a snapshot puts another object there.
+    /// The current state. A snapshot replaces the inner object.
     state: Arc<Mutex<Arc<RwLock<State>>>>,
     leadership: watch::Receiver<Leadership>,
     applied: watch::Receiver<u64>,
@@ -133,7 +127,6 @@ impl Handle {
         }
     }
 
-    /// The number of this member.
     pub fn me(&self) -> MemberId {
         self.me
     }
@@ -159,11 +152,10 @@ impl Handle {
         self.ask(|answer| Request::Ask { ask, answer }).await
     }
 
-    /// Makes a change: returns when it is committed and applied here.
+    /// Proposes a change, and returns when it is committed and applied locally.
     ///
     /// # Errors
-    /// `NodeError::Refused`: nothing was changed. `NodeError::Unclear` and `NodeError::NoMajority`: it may yet happen; repeat it under the same
-    /// key. Others: it did not happen.
+    /// After `NodeError::Unclear` or `NodeError::NoMajority`, the change may still commit: retry with the same key. Other errors change nothing.
     pub async fn change(
         &self,
         actor: Actor,
@@ -179,7 +171,7 @@ impl Handle {
         }
     }
 
-    /// Makes a change that somebody else may have made just before, or that is no longer needed. If it is refused for that reason, all is well.
+    /// Proposes a change that may be redundant or obsolete by now. A refusal counts as success.
     pub async fn change_if_due(&self, actor: Actor, command: Command) -> Result<(), NodeError> {
         match self.change(actor, None, command).await {
             Ok(_) | Err(NodeError::Refused(_)) => Ok(()),
@@ -187,15 +179,15 @@ impl Handle {
         }
     }
 
-    /// Waits until what [`Self::read`] shows is at least as new as everything that was acknowledged to anybody before this call.
+    /// Waits until [`Self::read`] shows every change that was acknowledged to any client before this call.
     ///
     /// # Errors
-    /// `NodeError::NotLeader`, `NodeError::NoMajority`, …: what is read may be old.
+    /// After an error, such as `NodeError::NotLeader` or `NodeError::NoMajority`, reads may be stale.
     pub async fn barrier(&self) -> Result<(), NodeError> {
         self.ask_driver(Ask::Barrier).await.map(drop)
     }
 
-    /// Looks at the state as far as this member has applied the log. Short: the node's task waits meanwhile.
+    /// Reads the state as far as this member has applied the log. Keep `look` short: it blocks the node's task.
     pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         // Only a broken invariant causes a panic while the lock is held for writing, and then the process must end.
         let state = Arc::clone(&self.state.lock().unwrap_or_else(PoisonError::into_inner));
@@ -208,17 +200,16 @@ impl Handle {
         self.ask(|answer| Request::Rows { places, answer }).await
     }
 
-    /// Changes the members.
     pub async fn membership(&self, change: Membership) -> Result<(), NodeError> {
         self.ask_driver(Ask::Membership(change)).await.map(drop)
     }
 
-    /// Gives the lead to another member; to whom does not matter if none is named.
+    /// Transfers leadership to the named member, or to any other if none is named.
     pub async fn transfer(&self, to: Option<MemberId>) -> Result<(), NodeError> {
         self.ask_driver(Ask::Transfer(to)).await.map(drop)
     }
 
-    /// How this member stands.
+    /// The Raft status, as this member sees it.
     pub async fn standing(&self) -> Result<Standing, NodeError> {
         let (answer, answered) = oneshot::channel();
         self.requests
@@ -228,17 +219,16 @@ impl Handle {
         answered.await.map_err(|_| NodeError::Stopping)
     }
 
-    /// Who leads, now and whenever that changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// The index of the last entry that this member had when it started. A process that was killed may have left entries that are applied only later.
+    /// The last log index at startup. A killed process may have left entries that are applied only later.
     pub fn logged(&self) -> u64 {
         self.logged
     }
 
-    /// The index that was applied last, now and whenever that changes.
+    /// Watches the last applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.clone()
     }

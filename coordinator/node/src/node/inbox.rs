@@ -1,4 +1,4 @@
-//! Passes what other members send to the node's task.
+//! Passes messages and snapshots from other members to the node's task.
 
 use tokio::sync::{mpsc, oneshot};
 use tresor_vocabulary::ids::MemberId;
@@ -6,40 +6,38 @@ use tresor_vocabulary::ids::MemberId;
 use super::driver::Sender;
 use crate::store::{SnapshotEnd, SnapshotPiece};
 
-/// Messages that wait for the node's task; beyond, they are dropped: Raft sends again.
+/// Most messages queued for the node's task. Further ones are dropped, and Raft resends them.
 pub const MESSAGES_MAX: usize = 4096;
-/// Steps of a snapshot that wait: each waits for the disk, and the sender for each.
+/// Most queued snapshot steps. The queue is short, because a sender waits until each step is on disk.
 pub(crate) const STEPS_MAX: usize = 4;
 
 #[derive(Debug)]
 pub struct Inbound {
-    /// Whose certificate came with it.
+    /// The sender, as its certificate names it.
     pub from: MemberId,
-    /// As Raft encoded it.
+    /// The encoded Raft message.
     pub message: bytes::Bytes,
     pub sender: Sender,
 }
 
-/// A step of a snapshot being received. Whoever began the newest one owns the others.
+/// A step of an incoming snapshot. Only the call that sent the latest `Begin` may send further steps.
 #[derive(Debug)]
 pub enum SnapshotStep {
-    /// Raft's message about it.
+    /// The header: Raft's snapshot message.
     Begin { from: MemberId, message: bytes::Bytes },
-    /// Rows.
     Piece(SnapshotPiece),
-    /// What they must amount to: checked, and handed to Raft.
+    /// The counts and the digest. The rows are checked against them, and then handed to Raft.
     End(SnapshotEnd),
 }
 
 #[derive(Debug)]
 pub struct AskedStep {
-    /// Drawn by the call that sends the steps, so that two calls are not mixed.
+    /// A random id of the sending call, so that steps of two calls are not mixed.
     pub call: u64,
     pub step: SnapshotStep,
     pub answer: oneshot::Sender<Result<(), String>>,
 }
 
-/// Takes what other members send.
 #[derive(Debug, Clone)]
 pub struct Inbox {
     messages: mpsc::Sender<Inbound>,
@@ -51,7 +49,7 @@ impl Inbox {
         Self { messages, steps }
     }
 
-    /// Hands a message over, or drops it when too many wait.
+    /// Queues a message, or drops it if the queue is full.
     pub fn message(&self, from: MemberId, message: bytes::Bytes, sender: Sender) {
         let inbound = Inbound { from, message, sender };
         if self.messages.try_send(inbound).is_err() {
@@ -59,10 +57,7 @@ impl Inbox {
         }
     }
 
-    /// Hands a step of a snapshot over and waits until it is on the disk.
-    ///
-    /// # Errors
-    /// Why it was not taken, in words for the sender's log.
+    /// Queues a snapshot step and waits until it is on disk. An error is a text for the sender's log.
     pub async fn step(&self, call: u64, step: SnapshotStep) -> Result<(), String> {
         let stopping = || String::from("the coordinator is stopping");
         let (answer, answered) = oneshot::channel();

@@ -1,9 +1,8 @@
-//! Decides which forms of log entries may be written. All coordinators have to know them.
+//! Decides which log versions (`form` in the code) may be written. All coordinators must support them.
 //!
-//! A coordinator stops at an entry of an unknown form, because the others go on with a state that it cannot have. So
-//! that people can upgrade one coordinator after the other, a leader writes a newer form only when every member knows
-//! it. An entry first says so ([`Command::RaiseVersion`](crate::state::command::Command::RaiseVersion)). That happens
-//! with the first change that needs the form. Until then people can go back to the older version.
+//! A coordinator stops at an entry of an unknown version, because its state would diverge from the others'. To allow rolling upgrades, a
+//! leader writes a newer version only when every member supports it. A [`Command::RaiseVersion`](crate::state::command::Command::RaiseVersion)
+//! entry precedes the first change that needs the version. Until then, a downgrade is possible.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,15 +11,15 @@ use tresor_vocabulary::ids::MemberId;
 
 use crate::state::entry::ENTRY_FORM;
 
-/// The form that a program knows which says nothing: those before it was asked.
+/// The log version of a member that reports none, because its program predates the reporting.
 pub const FORM_UNSAID: u16 = 1;
 
-/// The forms to raise the log to, one after the other, before an entry of form `needed` is written.
+/// The versions to raise the log to, in order, before writing an entry of version `needed`.
 ///
-/// `raised` is the log's present form, `members` are all members except this one, and `said` is what each of them reported last.
+/// `raised` is the log's current version, `members` are all members except this one, and `said` holds the version that each last reported.
 ///
 /// # Errors
-/// The members that do not know the form, or were not heard.
+/// The members that do not support the version, or have not reported one.
 pub(super) fn before(
     needed: u16,
     raised: u16,

@@ -1,4 +1,4 @@
-//! Makes the state a state machine for Raft.
+//! Adapts the state to Raft's state machine interface.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -9,13 +9,13 @@ use crate::state::error::{EntryError, LoadError};
 use crate::state::reply::Reply;
 use crate::store::Row;
 
-/// The state behind a lock, so that it can be read while the log goes on. Only the node's task writes.
+/// The state behind a lock, so that other threads can read it while entries are applied. Only the node's task writes.
 #[derive(Debug, Default)]
 pub struct StateMachine {
     state: Arc<RwLock<State>>,
 }
 
-/// What stops this member.
+/// A fatal error, which stops this member.
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
     #[error(transparent)]

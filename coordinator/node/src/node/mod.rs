@@ -1,6 +1,6 @@
 //! The running coordinator. One task owns Raft and the state, and everything else talks to it through a [`Handle`].
 //!
-//! [`driver`] has everything except sockets and threads, and [`task`] runs it. Read `handle` for the requests, and `clock` for the stamps of entries.
+//! [`driver`] has everything except sockets and threads, and [`task`] runs it. Read `handle` for the requests, and `clock` for entry timestamps.
 
 pub mod clock;
 pub mod driver;

@@ -1,7 +1,7 @@
 //! The thread that owns a coordinator's [`Driver`]. It waits for the next event, passes it on, and does what the driver says.
 //!
-//! It is a thread of its own because it waits for the disk. Syncing an entry must not delay connections, and connections
-//! must not delay a heartbeat. Everything that has arrived meanwhile is passed on together, so many changes share one sync.
+//! It is a dedicated thread because it blocks on the disk. An fsync must not delay connections, and connections
+//! must not delay a heartbeat. Inputs that arrived meanwhile are batched, so many changes share one fsync.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -24,28 +24,25 @@ use crate::raft::{CoreError, SnapshotId, Stopped};
 use crate::state::State;
 use crate::store::rocks::Rocks;
 
-/// Inputs handed over at once, of each kind: their entries share a sync.
+/// Most inputs of each kind in one batch. Their entries share one fsync.
 const BATCH: usize = 256;
-/// How long a leader that stops waits for another one to lead.
+/// How long a stopping leader waits for the leadership transfer.
 const HAND_OVER: Duration = Duration::from_millis(1500);
 
-/// How long a member goes on after it knows that it was removed. Meanwhile others hear of it from the leader, which takes some heartbeats and an election.
+/// How long a removed member keeps running. Meanwhile the others learn of the removal, which takes some heartbeats and an election.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// A running coordinator.
 #[derive(Debug)]
 pub struct Running {
-    /// Speaks to it.
     pub handle: Handle,
-    /// Takes what other members send.
     pub inbox: Inbox,
-    /// What is known of workers.
+    /// The status of workers.
     pub presence: Arc<Mutex<Presence>>,
-    /// How it ended: well after it was told to stop, or with the reason why this member cannot go on.
+    /// `Ok` after a requested stop, or the error that stopped this member.
     pub ended: oneshot::Receiver<Result<(), CoreError>>,
 }
 
-/// Starts the thread. `dial` connects to other members; `stop` ends it, handing over the lead first. Streams to others run on the present runtime.
+/// Starts the thread. `dial` connects to other members, on the current runtime. `stop` transfers leadership and then ends the thread.
 pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Result<Running, CoreError> {
     let presence = driver.presence();
     let (requests, asked) = mpsc::channel(REQUESTS_MAX);
@@ -92,7 +89,7 @@ pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Resu
             if let Err(error) = &result {
                 tracing::error!(error = chain(error), "this coordinator has failed");
             }
-            // If the process ends anyway, nobody waits for it.
+            // The receiver is gone if the process is exiting anyway.
             let _ = end.send(result);
         })
         .map_err(|error| stopped(&error))?;
@@ -104,7 +101,7 @@ pub fn start(driver: Driver<Rocks>, dial: Dial, stop: CancellationToken) -> Resu
     })
 }
 
-/// The present state: a snapshot puts another object there.
+/// The current state. A snapshot replaces the inner object.
 type Shared = Arc<Mutex<Arc<RwLock<State>>>>;
 
 struct Task {
@@ -118,7 +115,7 @@ struct Task {
     next: u64,
     /// The call whose snapshot is being received.
     receiving: Option<(u64, SnapshotId)>,
-    /// Where it is said how the sending of a snapshot ended.
+    /// Reports whether an outgoing snapshot was delivered.
     snapshot_ends: mpsc::Sender<(MemberId, bool)>,
     snapshots_ended: mpsc::Receiver<(MemberId, bool)>,
     snapshots: SnapshotCounts,
@@ -145,7 +142,7 @@ impl Task {
         stop: &CancellationToken,
     ) -> Result<(), CoreError> {
         let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
-        // After a long sync, do not make up for missed ticks. First hear of the leader, before starting an election.
+        // Do not catch up on ticks missed during a long fsync. The leader's heartbeats must be handled before an election starts.
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut stopping: Option<Instant> = None;
         let mut left: Option<Instant> = None;
@@ -182,7 +179,7 @@ impl Task {
             }
             self.settle()?;
             if stopping.is_none() && self.driver.core().membership().was_removed(self.driver.me()) {
-                // Others may need what this member still has to send. Or it took part in the change that removed it.
+                // Linger: others may still need this member's messages, or it took part in the change that removed it.
                 if left.get_or_insert_with(Instant::now).elapsed() > LINGER {
                     return Err(CoreError::Removed);
                 }
@@ -290,7 +287,7 @@ impl Task {
         }
         for (number, answer) in did.answers {
             if let Some(to) = self.waiting.remove(&number) {
-                // The caller may have gone. There is nothing more to do than to answer.
+                // The caller may have gone.
                 let _ = to.send(answer);
             }
         }

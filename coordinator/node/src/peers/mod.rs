@@ -1,7 +1,7 @@
-//! Sends Raft's messages to the other members. Each has a stream that connects again by itself, and the node never waits for it.
+//! Sends Raft messages to the other members. Each member has a stream that reconnects by itself, and the node never blocks on it.
 //!
-//! A message that cannot be sent at once is dropped. Raft repeats what matters, and a delayed message would be
-//! outdated. So a dead or slow member costs a limited queue, and a connection attempt every few seconds.
+//! A message that cannot be sent at once is dropped. Raft resends what matters, and a delayed message would be
+//! stale. So a dead or slow member costs a bounded queue, and a connection attempt every few seconds.
 
 mod outgoing;
 mod snapshots;
@@ -17,10 +17,10 @@ use tresor_vocabulary::ids::MemberId;
 
 pub use snapshots::send as send_snapshot;
 
-/// Messages that wait for one member: more than a leader has in flight.
+/// Most messages queued for one member: more than a leader has in flight.
 const QUEUE_MAX: usize = 1024;
 
-/// Makes a channel to a member at an address: with this coordinator's certificate, and to nobody but that member.
+/// Opens a channel to a member at an address. The channel presents this coordinator's certificate and accepts only that member.
 pub type Dial = Arc<dyn Fn(MemberId, &str) -> Option<Channel> + Send + Sync>;
 
 struct Peer {
@@ -36,7 +36,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// No streams yet; they will run on `runtime`.
+    /// Starts without streams. They will run on `runtime`.
     pub(crate) fn new(dial: Dial, runtime: tokio::runtime::Handle) -> Self {
         Self {
             dial,
@@ -45,7 +45,7 @@ impl Peers {
         }
     }
 
-    /// Has a stream to each of these members and to nobody else.
+    /// Opens a stream to each of these members, and closes all other streams.
     pub(crate) fn set_members<'a>(&mut self, members: impl IntoIterator<Item = (MemberId, &'a str)>) {
         let wanted: BTreeMap<MemberId, &str> = members.into_iter().collect();
         self.peers.retain(|id, peer| {
@@ -74,17 +74,17 @@ impl Peers {
         }
     }
 
-    /// Sends a message, or drops it. Returns whether it was taken.
+    /// Queues a message, or drops it. Returns whether it was queued.
     pub(crate) fn send(&self, to: MemberId, message: Vec<u8>) -> bool {
         self.peers
             .get(&to)
             .is_some_and(|peer| peer.queue.try_send(message.into()).is_ok())
     }
 
-    /// A channel of its own to a member, for a snapshot: its many bytes must not hold up heartbeats.
+    /// Opens a separate channel to a member, so that a large snapshot does not delay heartbeats.
     pub(crate) fn channel(&self, to: MemberId) -> Option<Channel> {
         let peer = self.peers.get(&to)?;
-        // A channel connects on the runtime that made it, and the caller's runtime only keeps time.
+        // A channel connects on the runtime that created it, and the caller's runtime has only timers, no I/O.
         let _network = self.runtime.enter();
         (self.dial)(to, &peer.address)
     }

@@ -15,15 +15,15 @@ use crate::state::entry::ENTRY_FORM;
 
 /// Messages handed to the connection and not yet sent.
 const IN_FLIGHT_MAX: usize = 256;
-/// Pauses after a broken stream. The first is below an election timeout, and a member that comes back is found within the longest.
+/// Backoff after a broken stream. The first pause is below an election timeout. The longest bounds the delay until a returning member is reached.
 const PAUSES: Pauses = Pauses {
     first: Duration::from_millis(100),
     longest: Duration::from_secs(3),
 };
-/// A stream that lasted so long was good: the next pause is the shortest again.
+/// A stream that lasts this long resets the backoff.
 const GOOD: Duration = Duration::from_secs(5);
 
-/// Sends what comes through `waiting` until `stop`; between two streams everything that comes is dropped.
+/// Sends the messages from `waiting` until `stop`. Messages that arrive while no stream is open are dropped.
 pub(super) async fn run(
     dial: impl Fn() -> Option<Channel> + Send,
     mut waiting: mpsc::Receiver<Bytes>,

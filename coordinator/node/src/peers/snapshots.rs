@@ -1,4 +1,4 @@
-//! Sends a state in pieces, on a stream of its own.
+//! Sends a Raft snapshot in pieces, on its own stream.
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -22,10 +22,8 @@ pub enum SnapshotError {
     NotTaken(String),
 }
 
-/// Sends a snapshot that Raft's `message` announces. Returns when the other side has checked it on its disk, or does not want it.
-///
-/// # Errors
-/// `SnapshotError`; Raft is told, and makes another one later.
+/// Sends the snapshot that Raft's `message` announces. Returns when the receiver has verified it on disk, or has declined it.
+/// After an error, Raft is told and retries with a new snapshot.
 pub async fn send<V: View>(channel: Channel, message: Vec<u8>, mut outgoing: Outgoing<V>) -> Result<(), SnapshotError> {
     let (pieces, stream) = mpsc::channel(AHEAD);
     // Reading waits for the disk, so it runs on its own thread. The thread ends with the stream.

@@ -1,4 +1,4 @@
-//! raft-rs logs to slog. This passes its lines on to `tracing`.
+//! Forwards raft-rs's slog records to `tracing`.
 
 use slog::{Drain, Level, Logger, OwnedKVList, Record, o};
 
@@ -6,8 +6,7 @@ pub(super) fn logger() -> Logger {
     Logger::root(ToTracing, o!())
 }
 
-/// Passes lines on at one level lower than raft-rs's. Its information, such as every vote, is only a detail here, and
-/// the caller of the core reports changes of roles.
+/// Lowers info and debug records by one level. Events such as votes are only details here, and the core's caller logs role changes.
 struct ToTracing;
 
 impl Drain for ToTracing {

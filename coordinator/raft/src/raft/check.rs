@@ -1,7 +1,7 @@
 //! Checks messages from other members before raft-rs sees them.
 //!
-//! raft-rs trusts its messages, and many that no correct member sends make it panic. The sender has shown a member's certificate. So these checks
-//! are against defects and other versions, and not against lies: a member that lies can break a cluster with well-formed messages. This is checked:
+//! raft-rs trusts its messages, and panics on many that no correct member sends. The sender is already authenticated. So these checks
+//! guard against bugs and other versions, not against Byzantine members, which can break a cluster with well-formed messages. The checks:
 //!
 //! | rule | what raft-rs would do |
 //! |---|---|
@@ -29,7 +29,7 @@ use crate::store::{ENTRY_BYTES_MAX, Membership};
 pub enum Refused {
     #[error("a message has {0} bytes, {MESSAGE_BYTES_MAX} are allowed")]
     TooLarge(usize),
-    /// It is not what a member of this version sends.
+    /// No member of this version sends such a message.
     #[error("a message is malformed: {0}")]
     Malformed(&'static str),
     #[error("a message for member {0} came here")]
@@ -38,8 +38,8 @@ pub enum Refused {
     OtherSender { from: MemberId, named: MemberId },
     #[error("member {0} was removed")]
     Removed(MemberId),
-    /// The leader knows that this member stored more than it has. This member stops: it lost what it had acknowledged, and its votes and
-    /// acknowledgements are worth nothing. It must be removed and join under a new number.
+    /// This member has lost entries that it acknowledged, so its votes and acknowledgements cannot be trusted.
+    /// It stops, and must be removed and rejoin with a new id.
     #[error("entry {commit} was acknowledged by this member, but its log ends at {last}: it lost data")]
     LogLost { commit: u64, last: u64 },
     #[error(transparent)]
@@ -58,7 +58,7 @@ fn malformed<T>(why: &'static str) -> Result<T, Refused> {
     Err(Refused::Malformed(why))
 }
 
-/// Reads a message and checks what holds of all of them.
+/// Decodes a message and runs the checks common to all kinds.
 pub(super) fn read(from: MemberId, bytes: &[u8], now: &Situation<'_>) -> Result<Message, Refused> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(Refused::TooLarge(bytes.len()));
@@ -101,7 +101,7 @@ pub(super) fn read(from: MemberId, bytes: &[u8], now: &Situation<'_>) -> Result<
     Ok(message)
 }
 
-/// Checks a message other than a snapshot's.
+/// Checks any message except a snapshot header.
 pub(super) fn check(message: &Message, now: &Situation<'_>) -> Result<(), Refused> {
     use MessageType as Type;
     if message.snapshot.is_some() {
@@ -118,7 +118,7 @@ pub(super) fn check(message: &Message, now: &Situation<'_>) -> Result<(), Refuse
     match kind {
         Type::MsgAppend => check_entries(message),
         Type::MsgHeartbeat => {
-            // A leader names at most what this member has acknowledged. A message of an older term gets our term as answer.
+            // A leader's commit index is at most what this member has acknowledged. A message of an older term is answered with our term.
             if message.term >= now.term && message.commit > now.last_index {
                 return Err(Refused::LogLost {
                     commit: message.commit,

@@ -5,26 +5,24 @@ use raft::ReadOnlyOption;
 use super::bounds;
 use super::policy::Keep;
 
-/// Settings of a member. Ticks are the caller's; these numbers are meant for ticks of 100 ms.
+/// A member's settings. The caller defines the tick, and the defaults assume 100 ms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// A number that no earlier process of this member had: drawn at random, or counted up and used up durably. Answers to reads of an
-    /// earlier life are told from this one's by it.
+    /// The incarnation: a random or durably counted number that no earlier process of this member had. It identifies stale read responses.
     pub life: u64,
-    /// A leader shows itself every so many ticks.
     pub heartbeat_ticks: usize,
-    /// If no majority has answered a leader for this many ticks, it steps down. A follower that heard of a leader within this time votes for nobody else.
+    /// A leader steps down after this many ticks without a quorum. A follower that heard from a leader within this time grants no other vote.
     pub election_ticks: usize,
-    /// How many ticks a follower without a leader waits at least before it starts an election. Not less than `election_ticks`.
+    /// The shortest election timeout. At least `election_ticks`.
     pub election_ticks_min: usize,
-    /// The wait is shorter than this. raft-rs draws the exact time without a seed, so simulations leave it no choice.
+    /// The exclusive upper bound of the election timeout. raft-rs randomises it without a seed, so simulations allow only one value.
     pub election_ticks_max: usize,
-    /// How much of the log is kept for followers that were away.
+    /// How much of the log is retained for lagging followers.
     pub keep: Keep,
 }
 
 impl Config {
-    /// The settings to use.
+    /// The production settings.
     pub fn new(life: u64) -> Self {
         Self {
             life,
@@ -48,10 +46,10 @@ impl Config {
             max_inflight_msgs: bounds::APPENDS_IN_FLIGHT,
             max_uncommitted_size: bounds::UNCOMMITTED_BYTES_MAX,
             max_committed_size_per_ready: bounds::APPLY_BYTES,
-            // So a member that was cut off does not disturb the others when it returns, and a leader that is cut off notices.
+            // With these, a partitioned member does not disrupt the others when it returns, and a partitioned leader steps down.
             pre_vote: true,
             check_quorum: true,
-            // Each read asks a majority whether there is another leader. The other option would trust clocks.
+            // Each read confirms leadership with a quorum. Lease-based reads would trust clocks.
             read_only_option: ReadOnlyOption::Safe,
             // Followers learn at once what is committed, because they also serve reads and watches.
             skip_bcast_commit: false,

@@ -1,4 +1,4 @@
-//! The core and its inputs. [`Core::process`] returns what follows from them.
+//! The Raft core and its inputs. [`Core::process`] returns the resulting output.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +23,6 @@ use super::{ChangeLost, Config, Machine, bridge};
 use crate::store::tables::Tables;
 use crate::store::{ENTRY_BYTES_MAX, Membership, Position, Store};
 
-/// A member.
 pub struct Core<M: Machine, T: Tables> {
     pub(super) node: RawNode<RaftStorage<T>>,
     pub(super) machine: M,
@@ -36,11 +35,11 @@ pub struct Core<M: Machine, T: Tables> {
     pub(super) receiving: Option<Receiving<M>>,
     /// Ticks since it was opened.
     pub(super) now: u64,
-    /// Ticks that are not done yet.
+    /// Ticks that `process` has yet to run.
     pub(super) ticks_due: u32,
-    /// Messages that wait until everything before them is on disk.
+    /// Messages deferred until all earlier writes are durable.
     pub(super) aside: VecDeque<Message>,
-    /// When others were last heard of.
+    /// The tick of the last message from each member.
     heard: BTreeMap<MemberId, u64>,
     pub(super) output: Output<M::Reply, T::View>,
     pub(super) reported: Standing,
@@ -93,17 +92,14 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(core)
     }
 
-    /// Passes one tick. Do not make up for missed ticks, for instance after loading a snapshot, because many at once
-    /// look like a lost leader.
+    /// Advances one tick. Do not catch up on missed ticks, as after loading a snapshot: many at once look like a lost leader.
     pub fn tick(&mut self) {
         // A single member would win an election before its entries are on disk. So `process` stores them first.
         self.ticks_due = self.ticks_due.saturating_add(1);
     }
 
-    /// Takes a message that came from another member, whose name its certificate proved.
-    ///
-    /// # Errors
-    /// `Refused`: nothing happened, except that `Refused::LogLost` stops this member.
+    /// Accepts a message from another member, whose certificate has authenticated `from`.
+    /// A refusal has no effect, except that `Refused::LogLost` stops this member.
     pub fn receive(&mut self, from: MemberId, bytes: &[u8]) -> Result<(), Refused> {
         self.check_running()?;
         let situation = self.situation();
@@ -113,7 +109,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
             return Err(refused);
         }
         self.heard.insert(from, self.now);
-        // Votes and the call for an election need all entries on disk, and raft-rs checks that. So they wait for `process`.
+        // Vote responses and `MsgTimeoutNow` need all entries on disk, and raft-rs checks that. So they wait for `process`.
         let relies_on_disk = matches!(
             message.msg_type,
             MessageType::MsgTimeoutNow | MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse
@@ -128,7 +124,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(())
     }
 
-    /// Gives raft-rs a message that was put aside, if it still makes sense.
+    /// Gives raft-rs a deferred message, if it still passes the checks.
     pub(super) fn step_aside(&mut self, message: Message) {
         match check::check(&message, &self.situation()) {
             Ok(()) => self.step(message),
@@ -144,11 +140,11 @@ impl<M: Machine, T: Tables> Core<M, T> {
 
     pub(super) fn step(&mut self, message: Message) {
         if message.msg_type == MessageType::MsgReadIndex && self.node.raft.state != StateRole::Leader {
-            // A follower would pass it on, and two members that take each other for the leader would do so for ever. The caller asks again.
+            // A follower would forward it, and two members that take each other for the leader would loop for ever. The sender retries.
             return;
         }
         if let Err(error) = self.node.step(message) {
-            // These are answers of members that were removed in between.
+            // These are responses from members that have since been removed.
             tracing::debug!(%error, "a message was not taken");
         }
     }
@@ -167,7 +163,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
     /// Proposes a command. Its outcome comes in `Output::applied` or `Output::unclear`.
     pub fn propose(&mut self, command: Vec<u8>) -> Result<Ticket, NotProposed> {
         let bytes = command.len();
-        // A leader's own entry is empty.
+        // Empty entries are reserved for a new leader's no-op.
         if bytes == 0 || bytes > ENTRY_BYTES_MAX {
             return Err(NotProposed::Size(bytes));
         }
@@ -185,8 +181,8 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
         if let Some(voters) = members::voters_after(change, &self.membership) {
             if !voters.contains(&self.me) {
-                // A leader that is removed tells the others and disappears. If there were only two and the message is
-                // lost, the other one cannot be elected. So the other one must lead first.
+                // A leader that removes itself tells the others and leaves. With two members, losing that message leaves the other one unelectable.
+                // So transfer leadership first.
                 let to = self.heir().ok_or(NotChanged::NoMajority)?;
                 self.node.transfer_leader(to.0);
                 return Err(NotChanged::HandsOver(to));
@@ -218,7 +214,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         self.check_running()?;
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
-            // raft-rs would send it to the leader, and nobody would learn the result.
+            // raft-rs would forward the proposal to the leader, and nobody would learn the result.
             let leader = self.leader();
             return Err(NotProposed::NotLeader(leader));
         }
@@ -231,7 +227,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(())
     }
 
-    /// Notes a ticket for what was appended last.
+    /// Registers a ticket for the entry that was just appended.
     fn proposed(&mut self, result: raft::Result<()>, asked: Asked, bytes: usize) -> Result<Ticket, NotProposed> {
         // The code above has checked everything else that raft-rs refuses. Only its limit of uncommitted bytes remains.
         result.map_err(|_| NotProposed::Full)?;
@@ -256,8 +252,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ticket(self.last_ticket)
     }
 
-    /// Asks to read the state as it is now or later, on any member. The outcome comes in `Output::reads`, after `ticks` at the latest: the
-    /// machine may be read when it comes.
+    /// Requests a linearizable read, on any member. The outcome comes in `Output::reads` within `ticks`. On success, the state machine may be read.
     pub fn read_index(&mut self, ticks: u32) -> Result<Ticket, NotRead> {
         self.check_running()?;
         if !self.reads.has_room() {
@@ -268,7 +263,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(ticket)
     }
 
-    /// Begins to hand leadership to a voter. Until that is done, or an election's time has passed, nothing is proposed.
+    /// Starts a leadership transfer to a voter. Proposals are refused until it completes or an election timeout passes.
     pub fn transfer_leader(&mut self, to: MemberId) -> Result<(), NotTransferred> {
         if self.node.raft.state != StateRole::Leader {
             return Err(NotTransferred::NotLeader);
@@ -280,7 +275,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(())
     }
 
-    /// Begins to hand leadership to whoever can take it soonest, as before a shutdown.
+    /// Starts a leadership transfer to the most up-to-date voter, for example before a shutdown.
     pub fn hand_over(&mut self) -> Result<MemberId, NotTransferred> {
         if self.node.raft.state != StateRole::Leader {
             return Err(NotTransferred::NotLeader);
@@ -295,12 +290,12 @@ impl<M: Machine, T: Tables> Core<M, T> {
         policy::heir(&others.collect(), &self.peers(), self.config.election_ticks)
     }
 
-    /// Says that a message could not be sent: the leader sends fewer until it hears of that member again.
+    /// Reports that a message could not be sent. The leader sends fewer until it hears from that member again.
     pub fn report_unreachable(&mut self, to: MemberId) {
         self.node.report_unreachable(to.0);
     }
 
-    /// Says how the sending of a snapshot ended: whether the receiver's [`Self::finish_snapshot`] said that it is whole.
+    /// Reports the result of sending a snapshot: whether the receiver's [`Self::finish_snapshot`] found it complete.
     pub fn report_snapshot(&mut self, to: MemberId, is_whole: bool) {
         if self.node.mut_store().sending.remove(&to).is_some() {
             let status = match is_whole {
@@ -311,7 +306,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
     }
 
-    /// Takes no part any more. What was not handed out never is.
+    /// Stops this member, and discards any output not yet returned.
     pub(super) fn stop(&mut self, error: &CoreError) -> Stopped {
         let stopped = Stopped(chain(error));
         self.output = Output::default();
@@ -323,12 +318,11 @@ impl<M: Machine, T: Tables> Core<M, T> {
         self.stopped.clone().map_or(Ok(()), Err)
     }
 
-    /// Who this is.
     pub fn id(&self) -> MemberId {
         self.me
     }
 
-    /// The machine, after the last entry applied. What followers read of it may be old; see [`Self::read_index`].
+    /// The state machine after the last applied entry. On followers it may be stale; see [`Self::read_index`].
     pub fn machine(&self) -> &M {
         &self.machine
     }
@@ -338,7 +332,6 @@ impl<M: Machine, T: Tables> Core<M, T> {
         &self.membership
     }
 
-    /// Its store, for looking at.
     pub fn store(&self) -> &Store<T> {
         &self.node.store().store
     }
@@ -351,7 +344,6 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Some(MemberId(self.node.raft.leader_id)).filter(|id| id.0 != 0)
     }
 
-    /// Who leads.
     pub fn standing(&self) -> Standing {
         let raft = &self.node.raft;
         let role = match raft.state {
@@ -367,7 +359,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
     }
 
-    /// Where it stands, for people and metrics.
+    /// The detailed status, for operators and metrics.
     pub fn status(&self) -> Status {
         let store = self.store();
         Status {
@@ -383,7 +375,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
     }
 
-    /// What a leader knows of the others; empty for who does not lead.
+    /// The replication progress of the other members. Empty unless this member leads.
     pub(super) fn peers(&self) -> BTreeMap<MemberId, Peer> {
         if self.node.raft.state != StateRole::Leader {
             return BTreeMap::new();
@@ -401,14 +393,14 @@ impl<M: Machine, T: Tables> Core<M, T> {
         progress.filter(|(id, _)| *id != self.me).collect()
     }
 
-    /// Forgets when members were heard of that are members no more.
+    /// Drops the last-seen times of removed members.
     pub(super) fn forget_strangers(&mut self) {
         let membership = &self.membership;
         self.heard.retain(|id, _| !membership.was_removed(*id));
     }
 }
 
-/// What raft-rs says where it has no reason to refuse.
+/// Wraps an unexpected error of raft-rs.
 #[expect(clippy::needless_pass_by_value, reason = "for map_err")]
 pub(super) fn failed(error: raft::Error) -> CoreError {
     CoreError::Raft(error.to_string())

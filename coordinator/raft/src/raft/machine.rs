@@ -2,31 +2,27 @@
 
 use crate::store::{Row, RowChange};
 
-/// What an entry did.
+/// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied<R> {
-    /// The answer for who proposed it.
+    /// The reply to the proposer.
     pub reply: R,
-    /// The rows that are different now: together with all rows before, exactly what [`Machine::load`] needs to make the same machine.
+    /// The changed rows. Together with all earlier rows, they are exactly what [`Machine::load`] needs to rebuild this machine.
     pub rows: Vec<RowChange>,
 }
 
-/// A state machine: a value that entries change, the same way on every member.
-///
-/// It has no clock, no randomness and no order that differs between two runs.
+/// A replicated state machine. It must be deterministic: no clock, no randomness, and no order that differs between runs.
 pub trait Machine: Sized + Send + 'static {
-    /// What an entry is answered with.
     type Reply: Send;
-    /// Why an entry or rows cannot be understood.
+    /// Why an entry or rows cannot be decoded.
     type Error: std::error::Error + Send + Sync + 'static;
 
-    /// Applies a committed entry. What the machine does not allow is a reply, not an error.
+    /// Applies a committed entry. A rejected command yields a reply, not an error.
     ///
     /// # Errors
-    /// If the entry cannot be decoded, for instance after an upgrade of other members. This member stops, because the
-    /// others go on with a state that it would not have.
+    /// If the entry cannot be decoded, for instance after an upgrade of other members. This member stops, because its state would diverge.
     fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Applied<Self::Reply>, Self::Error>;
 
-    /// Makes the machine that all changed rows together describe. They come in order of table and key.
+    /// Rebuilds the machine from its rows, which come sorted by table and key.
     fn load(rows: &mut dyn Iterator<Item = Row>) -> Result<Self, Self::Error>;
 }

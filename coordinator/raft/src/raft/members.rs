@@ -1,4 +1,4 @@
-//! Changes of the members: which are allowed, how the log contains them, and their result. Pure.
+//! Membership changes: validation, encoding in the log, and their result. This module is pure.
 
 use std::collections::BTreeSet;
 
@@ -12,17 +12,17 @@ use crate::store::{ADDRESS_BYTES_MAX, MEMBERS_MAX, Member, Membership, plain};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a member, with a number greater than any given before. It listens first, and votes as soon as it has caught up.
+    /// Adds a learner that is promoted as soon as it has caught up. Its id must exceed all earlier ids.
     Add { id: MemberId, address: Vec<u8> },
-    /// Adds a member that only listens.
+    /// Adds a learner that is not promoted automatically.
     AddLearner { id: MemberId, address: Vec<u8> },
-    /// Lets a member vote that listened so far.
+    /// Makes a learner a voter.
     Promote { id: MemberId },
-    /// Removes a member for good.
+    /// Removes a member permanently.
     Remove { id: MemberId },
-    /// Lets one vote that listened so far, and removes another, at once (joint consensus): at no time are there fewer voters.
+    /// Promotes a learner and removes another member in one step (joint consensus), so the number of voters never drops.
     Replace { leaving: MemberId, joining: MemberId },
-    /// Notes that a member is reached elsewhere.
+    /// Changes a member's address.
     Move { id: MemberId, address: Vec<u8> },
 }
 
@@ -30,7 +30,7 @@ pub enum Change {
 pub enum NotAllowed {
     #[error("another change of the membership is under way")]
     Busy,
-    /// The number was given before, and numbers are never given twice.
+    /// Member ids are never reused.
     #[error("the number {id} was given to a member before; the next one is {next}")]
     NumberUsed { id: MemberId, next: MemberId },
     #[error("{0} is no number of a member")]
@@ -60,7 +60,7 @@ fn single(kind: ConfChangeType, id: MemberId) -> ConfChangeSingle {
     }
 }
 
-/// The log entry for a change. The ids are checked against the present members, and the log checks again what has changed since.
+/// Builds the log entry for a change. The ids are checked against the current members now, and again when the entry is applied.
 pub(super) fn plan(change: &Change, now: &Membership) -> Result<ConfChangeV2, NotAllowed> {
     if now.is_joint() {
         return Err(NotAllowed::Busy);
@@ -121,7 +121,7 @@ pub(super) fn plan(change: &Change, now: &Membership) -> Result<ConfChangeV2, No
     })
 }
 
-/// What the log says to leave joint consensus.
+/// The entry that leaves joint consensus.
 pub(super) fn leave() -> ConfChangeV2 {
     ConfChangeV2::default()
 }
@@ -164,7 +164,7 @@ fn check_learner(id: MemberId, now: &Membership) -> Result<Member, NotAllowed> {
     })
 }
 
-/// Whether the voters of a change are others than now, and which.
+/// The voters after a change, or `None` if they stay the same.
 pub(super) fn voters_after(change: &Change, now: &Membership) -> Option<BTreeSet<MemberId>> {
     let mut voters = now.voters.clone();
     match change {
@@ -200,7 +200,7 @@ pub(super) fn read(data: &[u8]) -> Result<Logged, &'static str> {
 }
 
 impl Logged {
-    /// Whether the members allow it when its turn comes. Every member comes to the same answer.
+    /// Whether the change is still valid when it is applied. Every member reaches the same answer.
     pub(super) fn is_allowed(&self, now: &Membership) -> bool {
         let adds = |change: &&ConfChangeSingle| change.get_change_type() != ConfChangeType::RemoveNode;
         let added: BTreeSet<MemberId> = self
@@ -211,7 +211,7 @@ impl Logged {
             .map(|c| MemberId(c.node_id))
             .collect();
         let new: Vec<MemberId> = added.iter().copied().filter(|id| !now.contains(*id)).collect();
-        // Two leaders may have planned the same number, or the number of a member that was removed in between.
+        // Two leaders may have assigned the same id, or the id of a member that has since been removed.
         let are_free = new.iter().all(|id| *id > now.last_id && id.0 < NUMBER_MAX);
         let are_known = new
             .iter()
@@ -225,7 +225,7 @@ impl Logged {
         are_free && are_known && fit
     }
 
-    /// The membership after it, when raft-rs has made `conf` of it.
+    /// The membership after the change. `conf` is the configuration that raft-rs computed for it.
     pub(super) fn apply(self, before: &Membership, conf: &ConfState) -> Membership {
         let mut after = with_conf(before.clone(), conf);
         for (id, member) in self.context.members {

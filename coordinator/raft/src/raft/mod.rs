@@ -1,4 +1,4 @@
-//! Makes the members agree. This is raft-rs as a value: the caller drives it, and it has no clock, network, thread or disk.
+//! Raft consensus, as a wrapper around raft-rs. The caller drives it, and it has no clock, network, thread or disk.
 //!
 //! ```text
 //!   tick, receive, propose, read_index, …  ──►  Core  ──►  process: messages to send, outcomes, snapshots to send, role
@@ -11,8 +11,8 @@
 //! These rules hold, each in its module:
 //! 1. Entries, and then the vote, are synced before any message mentions them (`process`).
 //! 2. Rows, the applied index and the commit index are one batch. On disk, commit ≥ applied (`process`, [`crate::store`]).
-//! 3. Every ticket has exactly one outcome (`proposals`, `reads`). An unclear one says so.
-//! 4. A snapshot counts only when it was received completely and the machine was made from it (`snapshots`).
+//! 3. Every ticket has exactly one outcome (`proposals`, `reads`). An unknown outcome is reported as unclear.
+//! 4. A snapshot is installed only after it was received completely and a state machine was built from it (`snapshots`).
 //! 5. raft-rs gets no unchecked bytes from other members (`check`).
 //! 6. A member stops with a reason (`CoreError`) if it cannot store or decode an entry, or has lost what it acknowledged.
 //!

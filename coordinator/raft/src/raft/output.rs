@@ -9,29 +9,28 @@ use super::policy::Peer;
 use crate::store;
 use crate::store::{Membership, Position, StoreError};
 
-/// Something asked of a core, until its outcome is in an `Output`. Never used twice by one core.
+/// Identifies a request until its outcome appears in an `Output`. A core never reuses one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// What to do, and what has happened since the last time. Everything on which it relies is on disk already.
+/// The messages and results since the last call. Everything that they rely on is already on disk.
 pub struct Output<R, V> {
-    /// Messages to send, to each member in this order. They may be lost, doubled, late and reordered.
+    /// Messages to send, to each member in this order. They may be lost, duplicated, delayed and reordered.
     pub messages: Vec<Outgoing>,
     /// Snapshots to send. Each must be reported with [`super::Core::report_snapshot`], however it ends.
     pub snapshots: Vec<SendSnapshot<V>>,
     /// Commands that were applied, in order, whoever proposed them.
     pub applied: Vec<AppliedEntry<R>>,
-    /// Proposals that were not seen applied while this member led. They may be applied yet, or never; ask the next leader again under the same idempotency
-    /// key.
+    /// Proposals not seen applied while this member led. They may still be applied; retry at the next leader with the same idempotency key.
     pub unclear: Vec<Ticket>,
-    /// Changes of the membership that were asked for here: the entry that made them, or why there is none.
+    /// Membership changes proposed here, each with its entry's index or an error.
     pub changes: Vec<(Ticket, Result<u64, ChangeLost>)>,
-    /// Reads: everything up to this entry is applied and may be read now, or why not.
+    /// Finished reads, each with the applied index that may now be read, or an error.
     pub reads: Vec<(Ticket, Result<u64, ReadLost>)>,
     /// The members, if they have changed. A removed member takes no part any more. But it still votes until it is shut
     /// down, because the others may need that to learn of its removal.
     pub membership: Option<Membership>,
-    /// A snapshot took the place of the machine, at this entry: whoever follows single changes must look at everything anew.
+    /// A snapshot replaced the state machine at this index. Observers of single changes must reread the whole state.
     pub restored: Option<u64>,
     pub standing: Option<Standing>,
 }
@@ -55,49 +54,46 @@ impl<R, V> Default for Output<R, V> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outgoing {
     pub to: MemberId,
-    /// For its [`super::Core::receive`].
+    /// The input for the receiver's [`super::Core::receive`].
     pub bytes: Vec<u8>,
 }
 
 /// A snapshot for another member: the header, then all pieces, then the end, on a stream of their own.
 pub struct SendSnapshot<V> {
     pub to: MemberId,
-    /// For its [`super::Core::begin_snapshot`].
+    /// The input for the receiver's [`super::Core::begin_snapshot`].
     pub header: Vec<u8>,
-    /// The pieces and the end. It may go to another thread.
+    /// The pieces and the end. They may be read on another thread.
     pub snapshot: store::Outgoing<V>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AppliedEntry<R> {
     pub index: u64,
-    /// Who proposed it, if that was here and in this leader's term.
+    /// The proposal's ticket, if this member proposed it in its current term.
     pub ticket: Option<Ticket>,
     pub reply: R,
 }
 
-/// Why a change of the membership did not happen, or not as far as known.
+/// Why a membership change failed, or has an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeLost {
     /// This member stopped leading before it saw the proposal committed. The entry may be applied yet, or never.
     #[error("this member stopped leading before it saw the proposal committed")]
     Unclear,
-    /// When its turn came, the members did not allow it any more.
+    /// The change was no longer valid when it was applied.
     #[error("the members changed in between, and do not allow it")]
     Refused,
 }
 
-/// Why a read may not see the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReadLost {
     #[error("no leader answered in time")]
     Late,
 }
 
-/// What a member is in its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// Follows a leader, or waits for one.
     Follower,
     Candidate,
     Leader,
@@ -108,22 +104,21 @@ pub struct Standing {
     pub role: Role,
     pub term: u64,
     pub leader: Option<MemberId>,
-    /// Whether this member leads and has applied everything of earlier leaders, so that its machine is the state to decide upon.
+    /// Whether this member leads and has applied all entries of earlier terms. Only then may decisions rely on its state machine.
     pub in_charge: bool,
 }
 
-/// Where a member stands, for people and metrics.
+/// A member's detailed status, for operators and metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub standing: Standing,
-    /// The last entry known to be committed.
     pub commit: u64,
     pub applied: Position,
     pub first_index: u64,
     pub last_index: u64,
     /// The members, as of the last entry applied.
     pub membership: Membership,
-    /// The others; known to a leader alone.
+    /// The other members' progress. Only a leader knows it.
     pub peers: BTreeMap<MemberId, Peer>,
     pub proposals: usize,
     pub reads: usize,
@@ -151,13 +146,13 @@ pub enum NotChanged {
     NotProposed(#[from] NotProposed),
     #[error(transparent)]
     NotAllowed(#[from] NotAllowed),
-    /// The leader would remove itself. It hands over first: ask the next one.
+    /// The leader would remove itself. It transfers leadership first, so retry at the next leader.
     #[error("a leader does not remove itself; leadership is being handed to member {0}")]
     HandsOver(MemberId),
-    /// Who would vote has not caught up, and every commit might have to wait for it.
+    /// The new voter has not caught up, and every commit might have to wait for it.
     #[error("member {0} has not caught up")]
     Behind(MemberId),
-    /// Fewer than a majority of those who would vote were heard of lately: after the change nothing could be decided.
+    /// No majority of the new voters was seen recently, so the cluster would lose its quorum.
     #[error("a majority of the voters after the change was not heard of lately")]
     NoMajority,
 }
@@ -180,17 +175,16 @@ pub enum NotTransferred {
     Nobody,
 }
 
-/// A member that takes no part any more.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("this member stopped: {0}")]
 pub struct Stopped(pub String);
 
-/// Why a member stopped. It takes no part any more; start it again when the cause is mended.
+/// Why a member stopped. Restart it when the cause is fixed.
 #[derive(Debug, thiserror::Error)]
 pub enum CoreError {
     #[error("the store of this member")]
     Store(#[from] StoreError),
-    /// An entry is not understood, as after the others were upgraded.
+    /// An entry cannot be decoded, for example after the other members were upgraded.
     #[error("could not decode entry {index}")]
     Entry {
         index: u64,
@@ -204,10 +198,10 @@ pub enum CoreError {
     Removed,
     #[error("these settings cannot be: {0}")]
     Config(String),
-    /// It lost what it had acknowledged; see [`super::Refused::LogLost`].
+    /// This member lost entries that it had acknowledged; see [`super::Refused::LogLost`].
     #[error("entry {commit} was acknowledged by this member, but its log ends at {last}: it lost data")]
     LogLost { commit: u64, last: u64 },
-    /// raft-rs refused what it must not refuse.
+    /// raft-rs returned an unexpected error.
     #[error("raft-rs: {0}")]
     Raft(String),
     #[error(transparent)]

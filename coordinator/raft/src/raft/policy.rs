@@ -1,4 +1,4 @@
-//! A member's own decisions, as pure functions of what it knows.
+//! A member's local decisions, as pure functions: log compaction, promotion of learners, and the choice of a successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,18 +6,17 @@ use tresor_vocabulary::ids::MemberId;
 
 use super::bounds::PROMOTION_LAG;
 
-/// How much of the log stays behind the applied entries, for followers that were away. A follower that missed more gets a snapshot.
+/// How much of the applied log is retained for lagging followers. A follower that lags more gets a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keep {
-    /// Entries.
     pub entries: u64,
-    /// Bytes. The smaller bound counts.
+    /// Whichever limit is reached first applies.
     pub bytes: u64,
 }
 
 impl Default for Keep {
-    /// A follower that was away for ten minutes of the busiest cluster (100 entries a second) catches up from the log.
-    /// Opening a store reads all of it, in less than a second.
+    /// A follower that was offline for ten minutes of the busiest cluster (100 entries a second) catches up from the log.
+    /// Opening a store reads the whole log, in less than a second.
     fn default() -> Self {
         Self {
             entries: 60_000,
@@ -27,10 +26,9 @@ impl Default for Keep {
 }
 
 impl Keep {
-    /// Up to where the log is to be forgotten now, if at all.
+    /// The index up to which the log should be compacted now, if any.
     ///
-    /// After a snapshot, its receiver needs the entries that follow. Otherwise it would need the next snapshot right
-    /// away. So they stay, unless that takes four times the bound.
+    /// The receiver of a snapshot needs the entries after it, or it would need another snapshot at once. They stay, up to four times the limit.
     pub fn compact_to(&self, log: LogSize) -> Option<u64> {
         let LogSize {
             first,
@@ -42,7 +40,7 @@ impl Keep {
         if entries == 0 {
             return None;
         }
-        // Do not remove them one by one, because each removal leaves a mark in the database that slows down reads.
+        // Compact in batches, because each deletion leaves a tombstone in the database that slows down reads.
         let is_due = |times: u64| {
             entries > (self.entries.saturating_mul(times)).saturating_add(self.entries / 4)
                 || applied_bytes > (self.bytes.saturating_mul(times)).saturating_add(self.bytes / 4)
@@ -62,25 +60,22 @@ impl Keep {
     }
 }
 
-/// How long the log is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogSize {
-    /// Its first entry.
     pub first: u64,
-    /// The last entry applied.
     pub applied: u64,
-    /// Bytes of the entries up to there.
+    /// Bytes of the entries from `first` to `applied`.
     pub applied_bytes: u64,
-    /// The oldest snapshot that is being sent.
+    /// The index of the oldest snapshot that is being sent.
     pub oldest_snapshot: Option<u64>,
 }
 
-/// What a leader knows of another member.
+/// Another member's replication progress, as the leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
     /// The last entry that it is known to have.
     pub matched: u64,
-    /// Ticks since it was heard of.
+    /// Ticks since its last message.
     pub silent_ticks: u64,
     /// Whether it is being sent a snapshot.
     pub in_snapshot: bool,
@@ -92,12 +87,12 @@ impl Peer {
     }
 }
 
-/// Whether a learner has caught up, so that its vote does no harm. A voter without the entries delays every commit that needs it.
+/// Whether a learner has caught up enough for promotion. A lagging voter delays every commit that needs it.
 pub(super) fn has_caught_up(peer: &Peer, last: u64, election_ticks: usize) -> bool {
     !peer.in_snapshot && peer.is_heard(election_ticks) && peer.matched > 0 && peer.matched + PROMOTION_LAG >= last
 }
 
-/// The next leader: a voter that was heard lately and has most of the log. If there are several, the one with the lowest number.
+/// The next leader: the recently seen voter with the highest match index. The lowest id breaks ties.
 pub(super) fn heir(
     voters: &BTreeSet<MemberId>,
     peers: &BTreeMap<MemberId, Peer>,
@@ -110,7 +105,7 @@ pub(super) fn heir(
         .map(|(id, _)| *id)
 }
 
-/// Whether a majority of these voters was heard of lately; who asks counts as heard.
+/// Whether a majority of these voters was seen recently. `me` counts as seen.
 pub(super) fn majority_is_heard(
     voters: &BTreeSet<MemberId>,
     me: MemberId,

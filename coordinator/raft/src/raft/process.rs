@@ -1,14 +1,14 @@
-//! Does what follows from the inputs, in the order that keeps all promises.
+//! Processes the core's inputs, in the order that Raft's durability guarantees need.
 //!
 //! raft-rs collects the work in a `Ready`. These are the steps for each, with the reasons for their order. (The words
 //! are those in raft-rs's documentation of `Ready`, `LightReady` and `RawNode::advance`.)
 //!
-//! 1. **Snapshot**: one synced batch makes the new rows count, which were loaded and checked before. Then the machine
-//!    that was made from them takes over. This comes first, because the entries of the same `Ready` follow the snapshot.
+//! 1. **Snapshot**: one synced batch installs the new rows, which were loaded and checked before. Then the state machine
+//!    built from them takes over. This comes first, because the entries of the same `Ready` follow the snapshot.
 //! 2. **Entries and vote** (`entries`, `hs`) form one batch, with the entries first. It is synced if `must_sync` says so, because
-//!    others are about to hear of a vote or an entry. A commit index alone promises nothing, and waits for the next synced batch.
+//!    others are about to learn of a vote or an entry. A commit index alone promises nothing, and waits for the next synced batch.
 //! 3. **Messages** (`messages`, `persisted_messages`) go out only now. A leader could send its messages before step 2. A follower
-//!    must not, because its messages say "I have it". One order for both is simpler, and costs a leader the time of one sync.
+//!    must not, because its messages acknowledge entries. One order for both is simpler, and costs a leader the time of one sync.
 //! 4. **Committed entries** are applied. Their rows, the applied index, changed members and the commit index form one batch. An earlier `Ready`
 //!    stored these entries, because raft-rs returns only entries that are committed *and* on disk. So this batch is not synced, and after a crash the
 //!    entries are applied again. The batch contains the commit index, so that a crash never leaves rows of entries that are not known to be committed.
@@ -33,10 +33,10 @@ use crate::store::tables::{Durability, Tables};
 use crate::store::{EntryKind, HardState, Membership, Position, RowChange};
 
 impl<M: Machine, T: Tables> Core<M, T> {
-    /// Does everything that follows from the inputs since the last time. It stores and applies entries, and returns messages and results.
+    /// Processes all inputs since the last call. It stores and applies entries, and returns messages and results.
     ///
     /// # Errors
-    /// `CoreError`: this member has stopped. The remaining requests have unclear outcomes. Nothing that was done since the last time may be reported.
+    /// This member has stopped. Pending requests have unknown outcomes, and nothing done since the last call may be reported.
     pub fn process(&mut self) -> Result<Output<M::Reply, T::View>, CoreError> {
         self.check_running()?;
         match self.run() {
@@ -51,7 +51,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
     fn run(&mut self) -> Result<(), CoreError> {
         loop {
             self.settle()?;
-            // Everything is on disk now. So do what relies on it, one after the other.
+            // Everything is on disk now, so run the deferred inputs, one at a time.
             if let Some(message) = self.aside.pop_front() {
                 self.step_aside(message);
                 self.check_running()?;
@@ -86,7 +86,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         self.tend_members();
     }
 
-    /// As a leader: ends joint consensus, and lets learners vote that have caught up.
+    /// On a leader: leaves joint consensus, and promotes learners that have caught up.
     fn tend_members(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.has_pending_conf() || raft.lead_transferee.is_some() {
@@ -116,7 +116,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
     }
 
-    /// Handles what raft-rs has ready, until it has nothing.
+    /// Handles each `Ready` of raft-rs until none is left.
     fn settle(&mut self) -> Result<(), CoreError> {
         while self.node.has_ready() {
             let ready = self.node.ready();
@@ -149,7 +149,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
         // 4. Committed entries.
         self.apply(committed, hard)?;
-        // 5. What that makes possible.
+        // 5. Advance, and handle the `LightReady`.
         let mut light = self.node.advance(ready);
         let hard = light.commit_index().map(|commit| HardState {
             commit,
@@ -157,7 +157,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         });
         self.send(light.take_messages());
         self.apply(light.take_committed_entries(), hard)?;
-        // 6. And that is done.
+        // 6. Confirm the applied entries.
         self.node.advance_apply();
         Ok(())
     }
@@ -176,7 +176,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
     }
 
-    /// Makes the snapshot count that was received, and that raft-rs has decided to take.
+    /// Installs the received snapshot that raft-rs has accepted.
     fn adopt(&mut self, snapshot: &eraftpb::Snapshot, vote: HardState) -> Result<(), CoreError> {
         let metadata = snapshot.get_metadata();
         let position = Position::new(metadata.index, metadata.term);
@@ -202,14 +202,14 @@ impl<M: Machine, T: Tables> Core<M, T> {
         self.forget_strangers();
     }
 
-    /// Applies committed entries and stores what they did, with `hard`, as one batch. It need not survive: the entries do.
+    /// Applies committed entries, and stores their rows and `hard` in one batch. The batch needs no sync, because the entries are durable.
     fn apply(&mut self, entries: Vec<eraftpb::Entry>, hard: Option<HardState>) -> Result<(), CoreError> {
         let hard = hard.unwrap_or(self.store().hard());
         let Some(last) = entries.last() else {
             if hard == self.store().hard() {
                 return Ok(());
             }
-            // This need not survive a crash, because every leader says it again.
+            // This need not survive a crash, because every leader resends the commit index.
             return Ok(self.store_mut().append(Vec::new(), Some(hard), Durability::Later)?);
         };
         let position = Position::new(last.index, last.term);
@@ -227,7 +227,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
                     }
                     self.answer_change(ticket, is_made.then_some(at.index));
                 }
-                // It is a leader's first entry, or a change that raft-rs postponed because another one was running.
+                // This is a leader's no-op entry, or a change that raft-rs emptied because another one was pending.
                 EntryKind::Command if entry.data.is_empty() => self.answer_change(ticket, None),
                 EntryKind::Command => self.apply_command(&at, &entry.data, ticket, &mut rows)?,
             }
@@ -262,13 +262,13 @@ impl<M: Machine, T: Tables> Core<M, T> {
         }
     }
 
-    /// Changes the members as an entry says. False: they do not allow it.
+    /// Applies a membership change. Returns `false` if it is no longer valid.
     fn apply_change(&mut self, at: &Position, data: &[u8]) -> Result<bool, CoreError> {
         let logged = members::read(data).map_err(|why| CoreError::Change { index: at.index, why })?;
         if !logged.is_allowed(&self.membership) {
             return Ok(false);
         }
-        // raft-rs refuses a change that would leave nobody to decide, or that came in the wrong order. Every member
+        // raft-rs refuses a change that would leave no voter, or that came in the wrong order. Every member
         // does the same, because raft-rs checks everything before it changes anything.
         let Ok(conf) = self.node.apply_conf_change(&logged.change) else {
             return Ok(false);
@@ -282,11 +282,10 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(true)
     }
 
-    /// Stops leading, because this member no longer votes. raft-rs leaves that to its caller. If the leader is not a
-    /// member, it panics at the next committed entry.
+    /// Steps down, because this member no longer votes. raft-rs leaves that to its caller, and panics at the next commit if the leader is no member.
     fn step_down(&mut self) {
         if let Some(heir) = self.heir() {
-            // It need not wait until it misses its leader.
+            // The successor need not wait for its election timeout.
             self.node.raft.send_timeout_now(heir.0);
         }
         // raft-rs requires that a member that does not lead has no new messages in the middle of a `Ready`.

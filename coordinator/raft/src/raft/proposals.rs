@@ -32,8 +32,8 @@ impl Proposals {
         self.waiting.len() < PROPOSALS_MAX && self.bytes + bytes <= PROPOSAL_BYTES_MAX
     }
 
-    /// Notes a ticket. If one waited for the same index, it belonged to an earlier term. Another leader's entry replaced
-    /// it here, and this one replaced that entry. On other members the old entry may still exist, and win in the end.
+    /// Registers a ticket, and returns any ticket of an earlier term that waited for the same index. Another leader overwrote that
+    /// earlier entry here. On other members it may still exist and commit in the end.
     pub(super) fn add(&mut self, at: Position, ticket: Ticket, asked: Asked, bytes: usize) -> Option<(Ticket, Asked)> {
         let waiting = Waiting {
             term: at.term,
@@ -47,7 +47,7 @@ impl Proposals {
         Some((before.ticket, before.asked))
     }
 
-    /// The ticket that waited for the entry that is applied now: index and term name an entry, an index alone does not.
+    /// Takes the ticket of an applied entry. Both index and term must match, because an index alone does not identify an entry.
     pub(super) fn take(&mut self, applied: Position) -> Option<Ticket> {
         let is_ours = |waiting: &Waiting| waiting.term == applied.term;
         self.waiting.get(&applied.index).filter(|waiting| is_ours(waiting))?;
@@ -56,7 +56,7 @@ impl Proposals {
         Some(waiting.ticket)
     }
 
-    /// All tickets of other terms than `leading`, the term that this member leads, if it does.
+    /// Takes the tickets of all terms except `leading`, the term in which this member leads, if any.
     pub(super) fn take_lost(&mut self, leading: Option<u64>) -> Vec<(Ticket, Asked)> {
         if self.waiting.values().all(|waiting| Some(waiting.term) == leading) {
             return Vec::new();

@@ -1,9 +1,9 @@
-//! Reads that wait until they may use the state.
+//! Linearizable reads, by Raft's `ReadIndex` protocol.
 //!
-//! A read has to wait for two things. This member must have applied everything that was committed when the read was
-//! asked for. And a majority must have confirmed since then that the leader still leads. raft-rs silently drops
-//! questions if there is no leader, or if the leader has committed nothing yet. So each question is repeated under the
-//! same name until it is answered, or until nobody waits. That is safe, because every answer is newer than the read.
+//! A read waits for two things. This member must have applied everything that was committed when the read was requested.
+//! A quorum must also have confirmed the leader since then. raft-rs silently drops requests if there is no leader,
+//! or if the leader has committed nothing yet. So each request is resent with the same context until it is answered
+//! or no read waits for it. That is safe, because every answer is newer than the read.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use super::{ReadLost, Ticket};
 
 #[derive(Debug)]
 struct Question {
-    /// Who waits, and until when.
+    /// The waiting reads, each with its deadline in ticks.
     tickets: Vec<(Ticket, u64)>,
     asked_at: u64,
-    /// The answer: the entry that must be applied.
+    /// The read index, once it is known.
     index: Option<u64>,
 }
 
@@ -25,7 +25,7 @@ struct Question {
 pub(super) struct Reads {
     me: MemberId,
     life: u64,
-    /// Not asked yet: all of them are one question.
+    /// Reads not yet sent. They will share one request.
     fresh: Vec<(Ticket, u64)>,
     questions: BTreeMap<u64, Question>,
     last: u64,
@@ -50,7 +50,7 @@ impl Reads {
         self.waiting < READS_MAX
     }
 
-    /// Notes a read that gives up at the tick `until`.
+    /// Registers a read that times out at the tick `until`.
     pub(super) fn add(&mut self, ticket: Ticket, until: u64) {
         self.waiting += 1;
         self.fresh.push((ticket, until));
@@ -60,7 +60,7 @@ impl Reads {
         self.waiting
     }
 
-    /// The question for all reads that came since the last, if any did.
+    /// Returns the context of one request for all new reads, if there are any.
     pub(super) fn ask(&mut self, now: u64) -> Option<Vec<u8>> {
         if self.fresh.is_empty() {
             return None;
@@ -75,7 +75,7 @@ impl Reads {
         Some(self.name(self.last))
     }
 
-    /// Questions that were asked `ticks` ago and not answered, to be asked again.
+    /// Returns the contexts of requests to resend, because they went unanswered for `ticks`.
     pub(super) fn ask_again(&mut self, now: u64, ticks: u64) -> Vec<Vec<u8>> {
         let mut again = Vec::new();
         for (number, question) in &mut self.questions {
@@ -87,7 +87,7 @@ impl Reads {
         again.into_iter().map(|number| self.name(number)).collect()
     }
 
-    /// Notes an answer. One to a question that nobody has, of another life or answered before, does nothing.
+    /// Records a read index. Answers to unknown requests, to another incarnation's requests, and duplicates are ignored.
     pub(super) fn answer(&mut self, name: &[u8], index: u64) {
         let Some((mine, number)) = name.split_last_chunk() else {
             return;
@@ -101,7 +101,7 @@ impl Reads {
         }
     }
 
-    /// Reads that may see the state now that `applied` is applied.
+    /// Takes the reads whose read index is at most `applied`.
     pub(super) fn take_ready(&mut self, applied: u64) -> Vec<Outcome> {
         let is_ready = |question: &mut Question| question.index.is_some_and(|index| index <= applied);
         let ready = self.questions.extract_if(.., |_, question| is_ready(question));
@@ -131,7 +131,7 @@ impl Reads {
         late
     }
 
-    /// Member, life and number, big-endian.
+    /// A request's context: member, incarnation and number, big-endian.
     fn name(&self, number: u64) -> Vec<u8> {
         [self.me.0, self.life, number].map(u64::to_be_bytes).concat()
     }

@@ -1,8 +1,8 @@
-//! Receives a snapshot: a stream with a header, pieces and an end, beside the messages.
+//! Receives a snapshot: a header, pieces and an end, on a stream separate from the messages.
 //!
-//! The header is raft-rs's message about the snapshot, with its position and the members there. It is checked when it
-//! arrives. raft-rs gets it only when all rows were received and checked, and a machine was made from them. If raft-rs
-//! no longer needs the snapshot by then, it is dropped. Otherwise [`super::process`] makes it count.
+//! The header is raft-rs's snapshot message, with the position and the membership. It is checked when it arrives.
+//! raft-rs gets it only after all rows were received and checked, and a state machine was built from them. If raft-rs
+//! no longer needs the snapshot by then, it is dropped. Otherwise [`super::process`] installs it.
 
 use raft::eraftpb::{self, Message, MessageType};
 use tresor_vocabulary::ids::MemberId;
@@ -15,7 +15,7 @@ use super::{CoreError, Machine, Stopped};
 use crate::store::tables::Tables;
 use crate::store::{Membership, Position, SnapshotEnd, SnapshotPiece, StoreError, plain};
 
-/// Which snapshot a piece belongs to: two of one sender and entry are cut alike, so their pieces may be mixed.
+/// Identifies a snapshot. Two snapshots of the same sender and entry have identical pieces, so these may be mixed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotId {
     pub from: MemberId,
@@ -24,22 +24,22 @@ pub struct SnapshotId {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// Its header is not what a member sends.
+    /// The header is invalid.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// This member has everything that is in it. Its sender may call it whole.
+    /// This member already has everything in the snapshot. The sender may report success.
     #[error("this member has everything up to entry {0}")]
     NotNeeded(u64),
-    /// Another one was just received, and is made to count by [`Core::process`] first.
+    /// Another snapshot was just received, and [`Core::process`] must install it first.
     #[error("another snapshot is being taken")]
     Busy,
-    /// This belongs to another snapshot, which does no harm: a part of an older one came late.
+    /// A late part of an older snapshot, which is harmless.
     #[error("no snapshot of entry {0} is being received")]
     Unknown(u64),
-    /// A part does not fit; the snapshot is not whole.
+    /// A part is invalid or missing.
     #[error("a snapshot does not fit together")]
     Broken(#[source] StoreError),
-    /// Its rows are not understood, as after the others were upgraded.
+    /// The rows cannot be decoded, for example after the other members were upgraded.
     #[error("could not decode the rows of a snapshot")]
     Rows(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The store failed: this member stopped.
@@ -50,7 +50,7 @@ pub enum SnapshotError {
 pub(super) struct Receiving<M> {
     id: SnapshotId,
     message: Message,
-    /// Made of its rows, when all were there.
+    /// Built from the rows, once all have arrived.
     machine: Option<M>,
 }
 
@@ -60,10 +60,7 @@ impl<M> Receiving<M> {
     }
 }
 
-/// The members that a snapshot names.
-///
-/// # Errors
-/// When it names none that could be, or others than its metadata.
+/// Decodes a snapshot's membership. Fails if it is invalid, or differs from the metadata.
 pub(super) fn read_membership(snapshot: &eraftpb::Snapshot) -> Result<Membership, &'static str> {
     let membership: Membership = plain(&snapshot.data)?;
     membership.check()?;
@@ -77,7 +74,7 @@ pub(super) fn read_membership(snapshot: &eraftpb::Snapshot) -> Result<Membership
 }
 
 impl<M: Machine, T: Tables> Core<M, T> {
-    /// Begins to receive a snapshot, and forgets any other that was being received.
+    /// Starts receiving a snapshot, and discards any other that was in progress.
     pub fn begin_snapshot(&mut self, from: MemberId, header: &[u8]) -> Result<SnapshotId, SnapshotError> {
         self.check_running()?;
         if header.len() > SNAPSHOT_HEADER_BYTES_MAX {
@@ -123,10 +120,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(id)
     }
 
-    /// Takes the next piece. One that was taken before does nothing.
-    ///
-    /// # Errors
-    /// `SnapshotError`. After `SnapshotError::Broken` the right next piece is still taken.
+    /// Loads the next piece, and ignores duplicates. After `SnapshotError::Broken`, the correct next piece is still accepted.
     pub fn snapshot_piece(&mut self, id: SnapshotId, piece: &SnapshotPiece) -> Result<(), SnapshotError> {
         self.check_running()?;
         self.check_receiving(id)?;
@@ -134,11 +128,8 @@ impl<M: Machine, T: Tables> Core<M, T> {
         self.or_stop(loaded)
     }
 
-    /// Ends a snapshot. `true` means that it is complete, and [`Core::process`] makes it count. `false` means that nobody
-    /// needs it any more. In both cases its sender may call it complete. Takes as long as loading the whole state.
-    ///
-    /// # Errors
-    /// `SnapshotError`: it is forgotten.
+    /// Finishes a snapshot. `true` means that [`Core::process`] will install it, and `false` that it is no longer needed.
+    /// In both cases the sender may report success. An error discards the snapshot. This takes as long as loading the whole state.
     pub fn finish_snapshot(&mut self, id: SnapshotId, end: &SnapshotEnd) -> Result<bool, SnapshotError> {
         self.check_running()?;
         let receiving = self.check_receiving(id)?;
@@ -176,7 +167,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         Ok(true)
     }
 
-    /// Forgets the snapshot that is being received, as when its stream broke off. One that is whole stays.
+    /// Discards the snapshot in progress, for example when its stream broke. A complete snapshot is kept.
     pub fn abandon_snapshot(&mut self) -> Result<(), SnapshotError> {
         self.check_running()?;
         if self
@@ -196,7 +187,7 @@ impl<M: Machine, T: Tables> Core<M, T> {
         receiving.ok_or(SnapshotError::Unknown(id.position.index))
     }
 
-    /// A part that does not fit is the snapshot's fault; any other error is the disk's.
+    /// An invalid part fails only the snapshot. Any other error comes from the disk, and stops this member.
     fn or_stop<R>(&mut self, result: Result<R, StoreError>) -> Result<R, SnapshotError> {
         result.map_err(|error| match error {
             StoreError::Snapshot(_) => SnapshotError::Broken(error),

@@ -1,7 +1,7 @@
-//! The store, in the form that raft-rs needs.
+//! Implements raft-rs's `Storage` trait for the store.
 //!
 //! raft-rs panics if its storage fails at the wrong moment. So it reads from the disk only old entries for a follower.
-//! If that fails, raft-rs hears that the entries are not available now. The core gets the error, and stops.
+//! If that read fails, raft-rs is told that the entries are temporarily unavailable. The core gets the error, and stops.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,9 +17,9 @@ use crate::store::{Entry, EntryKind, HardState, Outgoing, Store, StoreError};
 
 pub(super) struct RaftStorage<T: Tables> {
     pub(super) store: Store<T>,
-    /// Views that raft-rs was told about, whose message is not sent yet.
+    /// Snapshots prepared for raft-rs, whose message is not sent yet.
     prepared: RefCell<BTreeMap<MemberId, Outgoing<T::View>>>,
-    /// Snapshots that are being sent, and the entry after which each is.
+    /// The index of each snapshot that is being sent.
     pub(super) sending: BTreeMap<MemberId, u64>,
     trouble: RefCell<Option<StoreError>>,
 }
@@ -34,12 +34,12 @@ impl<T: Tables> RaftStorage<T> {
         }
     }
 
-    /// An error that raft-rs was not told about.
+    /// Takes the read error that was hidden from raft-rs, if any.
     pub(super) fn trouble(&self) -> Result<(), StoreError> {
         self.trouble.take().map_or(Ok(()), Err)
     }
 
-    /// The view for the message that goes to this member now.
+    /// Takes the snapshot prepared for this member, and marks it as being sent.
     pub(super) fn take_snapshot(&mut self, to: MemberId) -> Option<Outgoing<T::View>> {
         let snapshot = self.prepared.get_mut().remove(&to)?;
         self.sending.insert(to, snapshot.position().index);
@@ -166,7 +166,7 @@ fn to_raft(entry: Entry) -> eraftpb::Entry {
     }
 }
 
-/// Entries of the older kind of change, and with a context, are not made and not let in.
+/// Legacy `EntryConfChange` entries and entries with a context never get here: no member creates or accepts them.
 pub(super) fn from_raft(entry: eraftpb::Entry) -> Entry {
     Entry {
         index: entry.index,

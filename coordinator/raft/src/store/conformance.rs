@@ -1,11 +1,11 @@
-//! What every kind of [`Tables`] must do, as checks to run against fresh, empty ones.
+//! The conformance suite for implementations of [`Tables`].
 //!
-//! Each check takes tables of its own and panics with what differs. Add a check here, and to the suite, and all kinds are held to it. That a
-//! crash takes nothing that was synced is checked where crashes can be made: in memory by the kind's own tests and all simulations.
+//! Each check takes fresh, empty tables and panics on a mismatch. A check added here and to the suite runs for all implementations.
+//! The in-memory tables' own tests and the simulations check that synced writes survive a crash.
 
 use super::tables::{Batch, Durability, Family, Pair, Tables, View};
 
-/// Makes one test of each check, for the tables that the closure returns beside what must outlive them.
+/// Generates one test per check. The closure returns a guard that must outlive the tables, and the tables.
 #[cfg(test)]
 macro_rules! tables_suite {
     ($fresh:expr) => {
@@ -45,7 +45,6 @@ fn write(tables: &mut impl Tables, fill: impl FnOnce(&mut Batch)) {
     tables.write(batch, Durability::Synced).expect("tables can be written");
 }
 
-/// A key means another thing in each family.
 pub(crate) fn families_do_not_share_keys(tables: &mut impl Tables) {
     for family in Family::ALL {
         write(tables, |batch| batch.put(family, *b"key", [family as u8]));
@@ -58,7 +57,6 @@ pub(crate) fn families_do_not_share_keys(tables: &mut impl Tables) {
     assert_eq!(tables.get(Family::Log, b"other").expect("tables can be read"), None);
 }
 
-/// Later changes of a batch see the earlier ones.
 pub(crate) fn a_batch_happens_in_its_order(tables: &mut impl Tables) {
     write(tables, |batch| {
         batch.put(Family::Log, *b"a", *b"1");
@@ -76,7 +74,7 @@ pub(crate) fn a_batch_happens_in_its_order(tables: &mut impl Tables) {
     assert_eq!(all(tables, Family::Log), [pair(b"b", b"3")]);
 }
 
-/// A range's end stays, and so does everything outside; an empty or inverted range removes nothing.
+/// A range deletion excludes its end key. An empty or inverted range deletes nothing.
 pub(crate) fn a_range_goes_without_its_end(tables: &mut impl Tables) {
     write(tables, |batch| {
         for key in [&b"a"[..], b"b", b"ba", b"bz", b"c"] {
@@ -91,7 +89,7 @@ pub(crate) fn a_range_goes_without_its_end(tables: &mut impl Tables) {
     assert_eq!(all(tables, Family::RowsB).len(), 5);
 }
 
-/// A scan gives at least one pair, keeps to its bound after that, and starts at its key whether or not that is there.
+/// A scan returns at least one pair, then respects its byte limit. Its start key need not exist.
 pub(crate) fn a_scan_is_bounded_and_goes_on_where_it_stopped(tables: &mut impl Tables) {
     write(tables, |batch| {
         for n in 0_u8..10 {
@@ -107,7 +105,6 @@ pub(crate) fn a_scan_is_bounded_and_goes_on_where_it_stopped(tables: &mut impl T
     assert_eq!(scan(&[18, 0], 10), []);
 }
 
-/// Writes after a view was taken do not show in it.
 pub(crate) fn a_view_stays_as_it_was(tables: &mut impl Tables) {
     write(tables, |batch| {
         for n in 0_u8..100 {
@@ -127,7 +124,7 @@ pub(crate) fn a_view_stays_as_it_was(tables: &mut impl Tables) {
     assert_eq!(later.next(usize::MAX).expect("views can be read").len(), 51);
 }
 
-/// The pieces of a view follow each other without a gap, and its end is an end.
+/// The pieces of a view have no gaps, and an exhausted view stays empty.
 pub(crate) fn views_read_everything_once_whatever_the_pieces(tables: &mut impl Tables) {
     write(tables, |batch| {
         for n in 0_u16..1000 {
@@ -153,7 +150,7 @@ pub(crate) fn views_read_everything_once_whatever_the_pieces(tables: &mut impl T
         assert!(view.next(bytes).expect("views can be read").is_empty());
         assert_eq!(seen, whole);
     }
-    // A view that nobody reads to its end is no burden to who goes on.
+    // A view that is dropped before its end does not block later writes.
     let mut unread = tables.view(Family::RowsB).expect("tables can be read");
     unread.next(1).expect("views can be read");
     drop(unread);

@@ -1,6 +1,6 @@
 //! Encodes keys and values.
 //!
-//! Every value of the log and of `meta` begins with a check: the first 8 bytes of the BLAKE3 hash of its key and the
+//! Every value of the log and of `meta` begins with a checksum: the first 8 bytes of the BLAKE3 hash of its key and the
 //! rest. RocksDB checks its blocks, but not whether this program wrote the value under this key.
 //!
 //! | family | key | value after the check |
@@ -16,16 +16,14 @@ use tresor_vocabulary::ids::MemberId;
 use super::types::{Entry, EntryKind, Row, Stamp};
 use super::{StoreError, order};
 
-/// Version of the tables. A store of another version is refused, never guessed at.
+/// The format version of the tables. A store of another version is refused.
 pub const FORMAT_VERSION: u32 = 1;
-/// Longest key of a row.
 pub const ROW_KEY_BYTES_MAX: usize = 1 << 10;
-/// Longest row: a bitmap of a large dead list is some hundred kilobytes. A piece of a snapshot has at least one row, and 4 MiB is what gRPC
-/// takes as one message.
+/// Longest row. A large dead list's bitmap has some hundred kilobytes. A snapshot piece holds at least one row, within gRPC's 4 MiB limit.
 pub const ROW_BYTES_MAX: usize = 2 << 20;
-/// Tables of the state machine are numbered below this, the greatest number, so that one key is greater than all rows.
+/// State machine tables are numbered below this, so that one key sorts after all rows.
 pub const ROW_TABLES: u8 = u8::MAX;
-/// Largest content of an entry: a command with a batch of some thousand names fits.
+/// Largest entry payload. A command with a batch of some thousand names fits.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
 /// Names in `meta`.
@@ -79,7 +77,7 @@ pub(super) fn read_fact<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result
     plain(body).map_err(corrupt)
 }
 
-/// Decodes a value of postcard that ends where its bytes end.
+/// Decodes a postcard value, and rejects trailing bytes.
 pub fn plain<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, &'static str> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
@@ -88,7 +86,7 @@ pub fn plain<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, &'static str> {
     }
 }
 
-/// Encodes a stamp: version u32, member u64, little-endian; cluster. No check before it: the version stays first for ever.
+/// Encodes a stamp: version u32 and member u64, little-endian, then the cluster. The checksum comes last, so the version always stays first.
 pub(super) fn stamp(stamp: &Stamp) -> Vec<u8> {
     let version = FORMAT_VERSION.to_le_bytes();
     let body = [&version[..], &stamp.node.0.to_le_bytes(), &stamp.cluster].concat();

@@ -2,7 +2,7 @@
 
 use tresor_vocabulary::ids::{MemberId, hex};
 
-/// Why a store cannot be opened, read or written. After an error of a write the store takes no further ones: open it again.
+/// Why a store cannot be opened, read or written. After a failed write, the store refuses further writes until it is reopened.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The disk is full. Nothing that was acknowledged is lost.
@@ -24,7 +24,6 @@ pub enum StoreError {
     Missing,
     #[error("there is a store of member {0} here already")]
     Exists(MemberId),
-    /// It was written by a program that knows another format.
     #[error("the store has format {found}, this program reads {known}")]
     Version { found: u32, known: u32 },
     #[error("the store belongs to member {found}, not {expected}")]
@@ -41,10 +40,8 @@ pub enum StoreError {
     Damaged(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the log lacks entry {missing}; the next one is {next}")]
     Gap { missing: u64, next: u64 },
-    /// Applied rows run ahead of what is known to be committed.
     #[error("rows are applied up to entry {applied}, but only {commit} is committed")]
     AppliedPastCommit { applied: u64, commit: u64 },
-    /// What is known to be committed is not there.
     #[error("entry {commit} is committed, but the log ends at {last}")]
     CommitPastLog { commit: u64, last: u64 },
     #[error("{what} has {bytes} bytes, {max} are allowed")]
@@ -54,12 +51,12 @@ pub enum StoreError {
         bytes: usize,
         max: usize,
     },
-    /// The caller's order of calls was wrong: a bug, caught before anything was written.
+    /// A bug in the caller's order of calls, caught before anything was written.
     #[error("refused to write: {0}")]
     Order(&'static str),
     #[error("an earlier write failed; the store must be opened again")]
     Failed,
-    /// A snapshot's bytes are not what its sender read.
+    /// The received snapshot differs from what its sender read.
     #[error("the snapshot is not whole: {0}")]
     Snapshot(&'static str),
 }

@@ -1,7 +1,6 @@
-//! Tables that fail on purpose: for tests, of this crate and of those above it.
+//! Fault injection for tables, for the tests of this crate and its dependents.
 //!
-//! Run a procedure once to learn how many writes it makes ([`Faults::writes`]), then once for each of them with [`Faults::fail_write`], so
-//! that every step is the last one once.
+//! Run a procedure once to count its writes ([`Faults::writes`]). Then run it once per write with [`Faults::fail_write`], to fail at every step.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -9,14 +8,13 @@ use super::StoreError;
 use super::encode::keys;
 use super::tables::{Batch, Durability, Family, Op, Pair, Tables};
 
-/// Tables whose faults are switched from outside.
 #[derive(Debug)]
 pub struct Faulty<T> {
     inner: T,
     faults: Faults,
 }
 
-/// The switches. Clones share them.
+/// Controls the injected faults. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
     switches: Arc<Mutex<Switches>>,
@@ -29,36 +27,35 @@ struct Switches {
     full: bool,
     unreadable: bool,
     lie: Option<Lie>,
-    /// A sync that [`Lie::SyncsLate`] owes.
+    /// A sync that [`Lie::SyncsLate`] has deferred.
     owes_sync: bool,
 }
 
-/// How a write fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// It did not happen.
+    /// The write does not happen.
     NotDone,
-    /// It happened, and the caller is told that it failed.
+    /// The write happens, but returns an error.
     Done,
 }
 
-/// How a disk, or a program above it, breaks a promise without saying so. Simulations must notice each.
+/// A silent violation of durability, by the disk or the code above it. Simulations must detect each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lie {
     /// Synced writes are not synced.
     ForgetsSyncs,
-    /// A synced write is synced when the next one comes: as if messages were sent before what they promise is stored.
+    /// A sync is deferred to the next write, as if messages were sent before their data is durable.
     SyncsLate,
     /// A vote that comes without entries is not stored.
     LosesVotes,
     /// Rows are stored without the commit index that they rely on.
     LosesCommits,
-    /// Rows are stored without saying which entry they are from.
+    /// Rows are stored without the applied index.
     LosesApplied,
 }
 
 impl Lie {
-    /// What remains of a batch.
+    /// Drops the operations of a batch that this fault loses.
     fn tell(self, batch: Batch) -> Batch {
         let is_fact = |op: &Op, name: &[u8]| matches!(op, Op::Put { family: Family::Meta, key, .. } if key == name);
         let is_entry = |op: &Op| {
@@ -92,7 +89,7 @@ impl Lie {
 }
 
 impl Faults {
-    /// Writes asked for so far.
+    /// The number of writes attempted so far.
     pub fn writes(&self) -> u64 {
         self.lock().writes
     }
@@ -103,23 +100,22 @@ impl Faults {
         switches.fail = Some((switches.writes + nth, failure));
     }
 
-    /// Whether a write failed because it was asked to.
+    /// Whether an injected fault has failed a write.
     pub fn has_failed(&self) -> bool {
         let switches = self.lock();
         switches.full || switches.fail.is_some_and(|(at, _)| at < switches.writes)
     }
 
-    /// Says of every write that the disk is full, or stops to.
+    /// While set, every write fails because the disk is full.
     pub fn set_full(&self, full: bool) {
         self.lock().full = full;
     }
 
-    /// Fails every read, or stops to.
+    /// While set, every read fails.
     pub fn set_unreadable(&self, unreadable: bool) {
         self.lock().unreadable = unreadable;
     }
 
-    /// Breaks a promise from now on, or none.
     pub fn set_lie(&self, lie: Option<Lie>) {
         self.lock().lie = lie;
     }
@@ -130,7 +126,6 @@ impl Faults {
 }
 
 impl<T> Faulty<T> {
-    /// Wraps tables.
     pub fn new(inner: T, faults: Faults) -> Self {
         Self { inner, faults }
     }

@@ -1,4 +1,4 @@
-//! Receives a snapshot. It is loaded beside the present rows and checked, and then one batch makes it count.
+//! Receives a snapshot. It is loaded into the inactive row family (the other side) and checked. One batch then installs it.
 //!
 //! ```text
 //! begin_load    the other side is emptied
@@ -17,7 +17,7 @@ use super::rows::read_family;
 use super::tables::{Batch, Durability, Family, Tables};
 use super::{HardState, Membership, Position, Row, Store, StoreError, order};
 
-/// Largest piece: one large row with its key. With what a message adds it stays below the 4 MiB that gRPC takes.
+/// Largest piece: one large row with its key. With message overhead, it stays below gRPC's 4 MiB limit.
 pub const PIECE_BYTES_MAX: usize = 3 << 20;
 const _: () = assert!(ROW_BYTES_MAX + ROW_KEY_BYTES_MAX + 1 + ROW_HEADER <= PIECE_BYTES_MAX);
 
@@ -42,10 +42,7 @@ fn broken<T>(why: &'static str) -> Result<T, StoreError> {
 }
 
 impl<T: Tables> Store<T> {
-    /// Begins to load a snapshot of the state after `position`, from its first piece, whatever was being loaded before.
-    ///
-    /// # Errors
-    /// `StoreError::Order` when it is not newer than what is applied; others by cause.
+    /// Starts loading the snapshot at `position`, discarding any load in progress. Fails with `StoreError::Order` unless it is newer than `applied`.
     pub fn begin_load(&mut self, position: Position) -> Result<(), StoreError> {
         if position.index <= self.applied.index {
             return order("a snapshot would take the rows back");
@@ -62,15 +59,12 @@ impl<T: Tables> Store<T> {
         Ok(())
     }
 
-    /// Where the snapshot that is being loaded will lead.
+    /// The position of the snapshot that is being loaded.
     pub fn loading(&self) -> Option<Position> {
         self.incoming.as_ref().map(|incoming| incoming.position)
     }
 
-    /// Loads the next piece. One that was loaded before does nothing.
-    ///
-    /// # Errors
-    /// `StoreError::Snapshot` for a piece that is not the next, or not made of rows in order: begin again; others by cause.
+    /// Loads the next piece, and ignores duplicates. A piece out of sequence or with unsorted rows gives `StoreError::Snapshot`: start over.
     pub fn load(&mut self, piece: &SnapshotPiece) -> Result<(), StoreError> {
         let family = self.side.other().family();
         let Some(incoming) = &mut self.incoming else {
@@ -98,14 +92,11 @@ impl<T: Tables> Store<T> {
         incoming.last_key = last.to_vec();
         incoming.digest = digest;
         incoming.pieces += 1;
-        // This need not survive, because a crash begins again.
+        // This needs no sync, because the load starts over after a crash.
         self.write(batch, Durability::Later)
     }
 
-    /// Checks that all pieces came as they were sent.
-    ///
-    /// # Errors
-    /// `StoreError::Snapshot`: begin again.
+    /// Checks the received counts and digest against `end`. After `StoreError::Snapshot`, start over.
     pub fn finish_load(&mut self, end: &SnapshotEnd) -> Result<(), StoreError> {
         let Some(incoming) = &mut self.incoming else {
             return broken("none is being loaded");
@@ -120,10 +111,7 @@ impl<T: Tables> Store<T> {
         Ok(())
     }
 
-    /// Gives the loaded rows to `read` as the disk has them, and checks that they are those that came.
-    ///
-    /// # Errors
-    /// `StoreError::Snapshot` when they are not: what `read` made of them is dropped; others by cause.
+    /// Reads the loaded rows back from disk into `read`, and verifies their digest. A mismatch drops the result and gives `StoreError::Snapshot`.
     pub fn load_back<R>(&mut self, read: impl FnOnce(&mut dyn Iterator<Item = Row>) -> R) -> Result<R, StoreError> {
         let family = self.side.other().family();
         let Some(incoming) = &mut self.incoming else {
@@ -141,10 +129,8 @@ impl<T: Tables> Store<T> {
         Ok(made)
     }
 
-    /// Makes the loaded snapshot count, with its members, and empties the log. One synced batch.
-    ///
-    /// # Errors
-    /// `StoreError::Order` when no snapshot of this position was checked, or it would take something back; others by cause.
+    /// Installs the loaded snapshot and its membership, and empties the log, in one synced batch.
+    /// Fails with `StoreError::Order` if no snapshot at this position was checked, or if it would roll back any state.
     pub fn adopt(&mut self, position: Position, membership: Membership, hard: HardState) -> Result<(), StoreError> {
         let checked = self
             .incoming
@@ -182,7 +168,7 @@ impl<T: Tables> Store<T> {
         self.clear_other_side()
     }
 
-    /// Forgets the snapshot that is being loaded, if there is one.
+    /// Discards the snapshot that is being loaded, if any.
     pub fn abandon_load(&mut self) -> Result<(), StoreError> {
         match self.incoming.take() {
             Some(_) => self.clear_other_side(),

@@ -10,14 +10,13 @@ use super::encode::{self, ENTRY_BYTES_MAX, keys};
 use super::tables::{Batch, Durability, Family, Tables};
 use super::{Entry, HardState, Position, Store, StoreError, order};
 
-/// How many of the newest entries are in memory. These are some ten thousand job events, so a follower that was away for a minute needs no disk.
+/// Bytes of the newest entries cached in memory: some ten thousand job events. A follower that lags by a minute needs no disk read.
 pub const RECENT_BYTES_MAX: usize = 8 << 20;
-/// What an entry costs beside its content, in messages and in memory.
+/// An entry's overhead in bytes, in messages and in memory.
 const ENTRY_OVERHEAD: usize = 32;
-/// What one read of the log's table brings.
 const READ_BYTES: usize = 1 << 20;
 
-/// What an entry counts against a bound in bytes.
+/// The size that an entry counts towards byte limits.
 pub(super) fn size(entry: &Entry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD
 }
@@ -76,7 +75,7 @@ impl Directory {
         self.recent.push_back(entry);
     }
 
-    /// Forgets the entry `from` and all after it.
+    /// Truncates the log, removing the entry `from` and all later ones.
     fn cut(&mut self, from: u64) {
         while self.last() >= from {
             let Some(noted) = self.noted.pop_back() else { break };
@@ -98,7 +97,7 @@ impl Directory {
         }
     }
 
-    /// Lets go of entries that are applied and too many.
+    /// Evicts applied entries from the cache while it exceeds its limit.
     pub(super) fn trim(&mut self, applied: u64) {
         while self.recent_bytes > RECENT_BYTES_MAX && self.recent.front().is_some_and(|entry| entry.index <= applied) {
             self.forget_oldest();
@@ -117,7 +116,7 @@ impl Directory {
 }
 
 impl<T: Tables> Store<T> {
-    /// The term of an entry, also of the one before the first. None: there is no such entry any more, or yet.
+    /// The term of an entry, including the last compacted one. `None` for earlier entries and beyond the end.
     pub fn term(&self, index: u64) -> Option<u64> {
         if index == self.compacted.index {
             return Some(self.compacted.term);
@@ -125,17 +124,17 @@ impl<T: Tables> Store<T> {
         self.log.noted(index).map(|noted| noted.term)
     }
 
-    /// What the entries after `index` count in bytes.
+    /// The total size of the entries after `index`.
     pub fn log_bytes_after(&self, index: u64) -> u64 {
         let skip = index.saturating_sub(self.compacted.index);
         let after = self.log.noted.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX));
         after.map(|noted| u64::from(noted.bytes)).sum()
     }
 
-    /// Adds entries behind the log, or replaces those from the first one's index on. Changes the vote in the same batch.
+    /// Appends entries, replacing any from the first one's index on. Writes the hard state in the same batch.
     ///
     /// # Errors
-    /// `StoreError::Order` if an entry would leave a gap or replace a committed one, or if the vote would go back. Others by cause.
+    /// `StoreError::Order` if an entry would leave a gap or replace a committed one, or if the hard state would go back.
     pub fn append(
         &mut self,
         entries: Vec<Entry>,
@@ -199,9 +198,7 @@ impl<T: Tables> Store<T> {
     }
 
     /// Reads the entries from `low` (included) to `high` (excluded), until the next would exceed `bytes_max`; at least one.
-    ///
-    /// # Errors
-    /// `StoreError::Order` when the log has not all of them; others by cause.
+    /// Fails with `StoreError::Order` if the log lacks any of them.
     pub fn entries(&self, low: u64, high: u64, bytes_max: usize) -> Result<Vec<Entry>, StoreError> {
         if low > high || low < self.first_index() || high > self.last_index() + 1 {
             return order("entries were asked for that the log has not");
@@ -245,10 +242,7 @@ impl<T: Tables> Store<T> {
         Ok(found)
     }
 
-    /// Forgets the entries up to `to`, which is applied. A crash may bring them back, and that is harmless.
-    ///
-    /// # Errors
-    /// `StoreError::Order` when `to` is not applied; others by cause.
+    /// Removes the entries up to `to`, which must be applied (else `StoreError::Order`). A crash may bring them back, which is harmless.
     pub fn compact(&mut self, to: u64) -> Result<(), StoreError> {
         if to <= self.compacted.index {
             return Ok(());

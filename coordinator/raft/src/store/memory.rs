@@ -1,7 +1,6 @@
-//! Tables in memory that lose what was not synced: for simulations, which crash them by the thousand.
+//! In-memory tables that lose unsynced writes in a crash, for simulations.
 //!
-//! Clones share the tables, so that whoever simulates keeps a clone beside the store that owns the other, and cuts the power with
-//! [`Memory::crash`]. After that, what the store still believes is wrong; drop it and open another.
+//! A simulation keeps a clone beside the store, and cuts the power with [`Memory::crash`]. The store's cached state is then stale: reopen it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -29,41 +28,35 @@ struct Disk {
     counters: Counters,
 }
 
-/// What was asked of the tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
-    /// Batches written.
     pub writes: u64,
-    /// Batches written that had to survive.
+    /// Batches written with a sync.
     pub syncs: u64,
-    /// Crashes.
     pub crashes: u64,
 }
 
-/// What a crash leaves of the writes that were not synced.
+/// Which unsynced writes a crash loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing.
     Everything,
-    /// The oldest of them, this many: the cache was partly written out.
+    /// This many of the oldest batches survive, as if the cache was partly flushed.
     AllBut(usize),
-    /// As [`Self::AllBut`], and of the next batch its first operations, this many. A database with a log does not do this; opening must
-    /// notice it all the same, because disks do.
+    /// As [`Self::AllBut`], plus the start of the next batch. A write-ahead log prevents torn batches, but disks cause them, so opening must notice.
     Torn {
         /// Whole batches that survive.
         batches: usize,
-        /// Operations of the next one that do.
+        /// Operations of the next batch that survive.
         ops: usize,
     },
 }
 
 impl Memory {
-    /// Empty tables.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Cuts the power.
+    /// Simulates a power loss.
     pub fn crash(&self, loss: Loss) {
         let mut disk = self.lock();
         let (batches, ops) = match loss {
@@ -84,7 +77,7 @@ impl Memory {
         disk.counters.crashes += 1;
     }
 
-    /// Copies of the tables as they would be after a crash that takes nothing; not shared with these.
+    /// Returns an independent copy of the tables, as after a crash that loses nothing.
     pub fn fork(&self) -> Self {
         let current = self.lock().current.clone();
         let durable = current.clone().map(|table| (*table).clone());
@@ -98,17 +91,16 @@ impl Memory {
         }
     }
 
-    /// Batches that a crash may take.
+    /// The number of batches that a crash may lose.
     pub fn unsynced(&self) -> usize {
         self.lock().unsynced.len()
     }
 
-    /// What was asked of them so far.
     pub fn counters(&self) -> Counters {
         self.lock().counters
     }
 
-    /// Changes a value behind the owner's back, as a failing disk does.
+    /// Silently corrupts a value, as a failing disk does.
     pub fn damage(&self, family: Family, key: &[u8], change: impl Fn(&mut Vec<u8>)) {
         let mut disk = self.lock();
         let Disk { current, durable, .. } = &mut *disk;
@@ -218,7 +210,6 @@ fn read(table: &Table, from: Bound<&[u8]>, bytes_max: usize) -> Vec<Pair> {
     pairs
 }
 
-/// A table in memory as it was.
 #[derive(Debug)]
 pub struct MemoryView {
     table: Arc<Table>,

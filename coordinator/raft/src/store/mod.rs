@@ -9,14 +9,13 @@
 //! ```
 //! All rules are above the interface to the disk. So simulations on [`memory::Memory`] run the same code as real disks.
 //!
-//! These facts are true at any moment and after any crash, in memory and on disk:
+//! These invariants hold at any moment and after any crash, in memory and on disk:
 //! 1. `compacted ≤ applied ≤ commit ≤ last`, and the log has every entry after `compacted` up to `last`.
 //! 2. Rows are exactly the result of the entries up to `applied`. Rows, `applied`, members and `commit` change in one batch. It
 //!    is not synced, because the entries are. A crash loses the newest batches first, so nothing survives that relies on a lost one.
 //! 3. Entries and the vote that belongs to them are one batch.
-//! 4. A snapshot never overwrites the present rows. It is loaded beside them and checked, and then one batch makes it
-//!    count and empties the log.
-//! 5. After a failed write nothing more is written. Nobody knows what is on the disk until it is opened again.
+//! 4. A snapshot never overwrites the current rows. It is loaded beside them and checked. One batch then installs it and empties the log.
+//! 5. After a failed write nothing more is written. The disk's contents are unknown until the store is reopened.
 //!
 //! Read `types` and `tables`, then `open`, `log`, `rows`, and `incoming` and `outgoing` for snapshots.
 
@@ -54,7 +53,6 @@ pub use tresor_vocabulary::row::RowChange;
 pub use types::{ADDRESS_BYTES_MAX, MEMBERS_MAX, Membership, Row, Stamp};
 pub use types::{Entry, EntryKind, HardState, Member, Position};
 
-/// A member's store.
 pub struct Store<T: Tables> {
     tables: T,
     stamp: Stamp,
@@ -69,7 +67,7 @@ pub struct Store<T: Tables> {
     failed: bool,
 }
 
-/// Which family's rows count.
+/// Which row family is active.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 enum Side {
     A,
@@ -93,22 +91,18 @@ impl Side {
 }
 
 impl<T: Tables> Store<T> {
-    /// Whose it is.
     pub fn stamp(&self) -> Stamp {
         self.stamp
     }
 
-    /// The vote, and how far the log is known to be committed.
     pub fn hard(&self) -> HardState {
         self.hard
     }
 
-    /// The last entry whose rows are there.
     pub fn applied(&self) -> Position {
         self.applied
     }
 
-    /// The entry before the log's first.
     pub fn compacted(&self) -> Position {
         self.compacted
     }
@@ -118,17 +112,16 @@ impl<T: Tables> Store<T> {
         &self.membership
     }
 
-    /// The index of the log's first entry, or of the one that would be.
+    /// The index of the log's first entry, or of the next entry if the log is empty.
     pub fn first_index(&self) -> u64 {
         self.compacted.index + 1
     }
 
-    /// The index of the log's last entry, or of the one before the first if there is none.
+    /// The index of the log's last entry, or of the last compacted one if the log is empty.
     pub fn last_index(&self) -> u64 {
         self.log.last()
     }
 
-    /// Bytes of all entries of the log.
     pub fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }

@@ -1,28 +1,24 @@
-//! Makes a store, and opens one with every possible check.
+//! Creates a store, and opens one with every possible consistency check.
 
 use super::encode::{self, ROW_BYTES_MAX, keys};
 use super::log::Directory;
 use super::tables::{Batch, Durability, Family, Tables};
 use super::{HardState, Membership, Position, Row, Side, Stamp, Store, StoreError, order};
 
-/// The beginning of a cluster's log, as if a first entry had made its members. A member that joins later finds the log
+/// The start of a cluster's log, as if a first entry had added the founding members. A member that joins later finds the log
 /// compacted up to here. So it begins with a snapshot, which names the members.
 const FOUNDING: Position = Position { index: 1, term: 1 };
-/// What one read of the log's table brings.
 const READ_BYTES: usize = 4 << 20;
 
 impl<T: Tables> Store<T> {
-    /// Whose store these tables are, if they are one.
+    /// The owner of the store in these tables, or `None` if they hold no store.
     pub fn stamp_of(tables: &T) -> Result<Option<Stamp>, StoreError> {
         let value = tables.get(Family::Meta, keys::STAMP)?;
         value.map(|value| encode::read_stamp(&value)).transpose()
     }
 
-    /// Makes the store of a new member. [`Membership::founding`] is for the first members of a new cluster, which all
-    /// begin with the same. With [`Membership::joining`] the store waits for a snapshot.
-    ///
-    /// # Errors
-    /// `StoreError::Exists`; `StoreError::Order` for members that cannot be; others by cause.
+    /// Creates a new member's store. All founding members start with the same [`Membership::founding`].
+    /// With [`Membership::joining`], the store waits for a snapshot. An invalid membership gives `StoreError::Order`.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "a store is made of it; what is kept is read back from the disk"
@@ -45,11 +41,8 @@ impl<T: Tables> Store<T> {
         Self::begin(tables, Batch::default(), stamp, &membership, begin)
     }
 
-    /// Makes the store of a cluster's only member, with existing rows: those after the entry `index`, which is in no
-    /// log. The stamp is written last, so an interrupted store does not count.
-    ///
-    /// # Errors
-    /// `StoreError::Exists`; `StoreError::Order` for members that cannot be, or an index that no log has; `StoreError::TooLarge`; others by cause.
+    /// Creates the store of a cluster's only member from existing rows: the state after the entry `index`, which is in no log.
+    /// The stamp is written last, so an interrupted call leaves no store. An invalid membership or index gives `StoreError::Order`.
     pub fn create_with(
         mut tables: T,
         stamp: Stamp,
@@ -81,7 +74,7 @@ impl<T: Tables> Store<T> {
         Self::begin(tables, batch, stamp, membership, Position::new(index, FOUNDING.term))
     }
 
-    /// Writes the facts of a store that begins after an entry, together with `batch`, and opens it.
+    /// Writes `batch` and the metadata of a store whose log starts after `begin`, and opens the store.
     fn begin(
         mut tables: T,
         mut batch: Batch,
@@ -110,7 +103,7 @@ impl<T: Tables> Store<T> {
     /// # Errors
     /// `StoreError::Missing` if there is none. `StoreError::ForeignMember`, `StoreError::ForeignCluster` and `StoreError::Version`
     /// for the wrong one. `StoreError::Corrupt`, `StoreError::Gap`, `StoreError::AppliedPastCommit` and `StoreError::CommitPastLog`
-    /// if the store has lost something. Then the member must be removed and join again. Others by cause.
+    /// if the store has lost data. Then the member must be removed and join again.
     pub fn open(tables: T, stamp: Stamp) -> Result<Self, StoreError> {
         let found = Self::stamp_of(&tables)?.ok_or(StoreError::Missing)?;
         if found.cluster != stamp.cluster {

@@ -1,4 +1,4 @@
-//! Sends a snapshot in pieces: the rows as they were at one entry, while the store goes on.
+//! Sends a snapshot in pieces: the rows as of one entry, while the store keeps accepting writes.
 //!
 //! A piece has rows one after the other: length of the key u32, length of the row u32, little-endian, the key with its
 //! table, the row. The pieces depend only on the rows, so two snapshots of the same entry have the same pieces.
@@ -6,26 +6,22 @@
 use super::tables::{Pair, Tables, View};
 use super::{Membership, Position, Store, StoreError};
 
-/// Bytes of one piece, unless a single row is larger: what is read, sent and written at once.
+/// The size of a piece, unless a single row is larger. A piece is read, sent and written as a unit.
 pub const PIECE_BYTES: usize = 1 << 20;
 /// The two lengths before each row.
 pub(super) const ROW_HEADER: usize = 8;
 
-/// A part of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotPiece {
-    /// Its number, from 0.
+    /// The sequence number, from 0.
     pub number: u64,
-    /// Its rows.
     pub bytes: Vec<u8>,
 }
 
-/// What all pieces together must be.
+/// The totals against which the receiver checks a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotEnd {
-    /// Pieces.
     pub pieces: u64,
-    /// Rows.
     pub rows: u64,
     /// BLAKE3 of all rows in order: the length of the key u32, the key with its table, the length of the row u32, the row.
     pub digest: [u8; 32],
@@ -47,7 +43,7 @@ impl Digest {
         }
     }
 
-    /// Whether the rows seen are those of a whole snapshot.
+    /// Checks the row count and the digest against `end`.
     pub(super) fn check(&self, end: &SnapshotEnd) -> Result<(), &'static str> {
         if self.rows != end.rows {
             return Err("it has another number of rows");
@@ -63,12 +59,12 @@ fn length(part: &[u8]) -> [u8; 4] {
     u32::try_from(part.len()).expect("rows are bounded").to_le_bytes()
 }
 
-/// A snapshot being sent. Owned: it is read on any thread while the store is used.
+/// A snapshot being sent. It borrows nothing, so any thread can read it while the store is in use.
 pub struct Outgoing<V> {
     position: Position,
     membership: Membership,
     view: V,
-    /// Read, and not in a piece yet.
+    /// Rows that were read but are not in a piece yet.
     left: std::vec::IntoIter<Pair>,
     pieces: u64,
     digest: Digest,
@@ -76,7 +72,7 @@ pub struct Outgoing<V> {
 }
 
 impl<T: Tables> Store<T> {
-    /// Fixes the rows as they are now, for sending them.
+    /// Takes a point-in-time view of the rows, for sending.
     pub fn snapshot(&self) -> Result<Outgoing<T::View>, StoreError> {
         Ok(Outgoing {
             position: self.applied,
@@ -91,7 +87,7 @@ impl<T: Tables> Store<T> {
 }
 
 impl<V: View> Outgoing<V> {
-    /// The last entry that its rows come from.
+    /// The last entry that the rows reflect.
     pub fn position(&self) -> Position {
         self.position
     }
@@ -101,10 +97,7 @@ impl<V: View> Outgoing<V> {
         &self.membership
     }
 
-    /// Reads the next piece; none is left after the last. Waits for the disk.
-    ///
-    /// # Errors
-    /// When the rows cannot be read: the snapshot is to be given up.
+    /// Reads the next piece, or `None` after the last. Blocks on the disk. After an error, abandon the snapshot.
     pub fn next_piece(&mut self) -> Result<Option<SnapshotPiece>, StoreError> {
         if self.left.as_slice().is_empty() {
             self.left = self.view.next(PIECE_BYTES)?.into_iter();
@@ -130,7 +123,7 @@ impl<V: View> Outgoing<V> {
         Ok(Some(SnapshotPiece { number, bytes }))
     }
 
-    /// What the receiver must have got; known when there is no next piece.
+    /// The totals for the receiver. They are known once `next_piece` has returned `None`.
     pub fn end(&self) -> Option<SnapshotEnd> {
         self.at_end.then(|| SnapshotEnd {
             pieces: self.pieces,

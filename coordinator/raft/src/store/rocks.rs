@@ -18,22 +18,22 @@ use rocksdb::{
 use super::StoreError;
 use super::tables::{Batch, Durability, Family, Op, Pair, Tables, View};
 
-/// Blocks, filters and index blocks in memory: rows are read once, at the start, so little is gained by more.
+/// The block cache, which also holds filters and index blocks. Rows are read once, at startup, so a larger cache gains little.
 const CACHE_BYTES: usize = 16 << 20;
-/// Entries and rows collect here before they are written as a sorted file; two of them a family.
+/// The memtable size for entries and rows. Each column family has up to two memtables.
 const MEMTABLE_BYTES: usize = 16 << 20;
-/// The same for single facts.
+/// The memtable size for metadata.
 const SMALL_MEMTABLE_BYTES: usize = 1 << 20;
-/// What is replayed on open at most.
+/// The WAL size limit, which bounds the replay on open.
 const WAL_BYTES: u64 = 64 << 20;
-/// How many logs are replayed on opening before they are written as sorted files. A command that runs the node opens and closes the database
-/// each time. Writing three small files at each opening took ten syncs, and replaying sixteen logs of some kilobytes takes nothing.
+/// With fewer WAL files than this, opening replays them without a flush. In standalone mode, each command opens and closes the database.
+/// Flushing three small SST files at each open took ten fsyncs, while replaying sixteen WAL files of some kilobytes costs almost nothing.
 const LOGS_KEPT: usize = 16;
 /// 2 GB of rows and log, both sides loaded, are some 32 files of 64 MiB.
 const OPEN_FILES: i32 = 128;
 const FILE_BYTES: u64 = 64 << 20;
 
-/// RocksDB insists on this one; it stays empty.
+/// RocksDB requires this column family. It stays empty.
 const DEFAULT: &str = "default";
 
 fn name(family: Family) -> &'static str {
@@ -45,16 +45,16 @@ fn name(family: Family) -> &'static str {
     }
 }
 
-/// Tables in a folder. The folder is locked while they are open.
+/// Tables in a RocksDB directory, which is locked while they are open.
 pub struct Rocks {
     db: Arc<DB>,
 }
 
 impl Rocks {
-    /// Makes empty tables. The folder must not have any; it is made if need be.
+    /// Creates empty tables, and the directory if needed. The directory must not hold a database.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
         fs::create_dir_all(path).map_err(|e| disk("make its folder", e))?;
-        // Without its list of files, RocksDB would take the rest of a database for an empty folder, and remove it.
+        // Without its list of files, RocksDB would treat the remains of a database as an empty directory, and delete them.
         if let Some(left) = names(path)?.into_iter().find(|name| is_data(name)) {
             return Err(StoreError::Damaged(
                 format!("there is a {left} where a new database is to be made").into(),
@@ -67,17 +67,17 @@ impl Rocks {
         open(path, &options)
     }
 
-    /// Opens tables. A crash's torn tail, which was never acknowledged, is dropped; damage before it is not.
+    /// Opens existing tables. A torn WAL tail was never acknowledged, and is dropped. Corruption before the tail is an error.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        // RocksDB would make folders and its own log before it says that there is nothing.
+        // RocksDB would create directories and its info log before it reports that there is no database.
         match fs::metadata(path.join("CURRENT")) {
-            // There is always a log, even after a crash. RocksDB notices missing older ones, but not a missing last one.
+            // There is always a WAL file, even after a crash. RocksDB notices missing older ones, but not a missing last one.
             Ok(_) => match names(path)?.iter().filter(|name| name.ends_with(".log")).count() {
                 0 => Err(StoreError::Damaged("its log is gone".into())),
                 logs if logs < LOGS_KEPT => {
-                    // Replayed records that stay in their log must be as durable as later ones. After a killed process,
-                    // the end of a log is only in the system's memory, and RocksDB syncs only the log that it writes.
-                    // With an incomplete older log and a complete newer one, rows would be missing that `applied` claims.
+                    // Replayed records that stay in their WAL file must be as durable as later ones. After a killed process,
+                    // the end of that file is only in the page cache, and RocksDB syncs only the file that it writes.
+                    // With an incomplete older file and a complete newer one, rows would be missing that `applied` claims.
                     sync_logs(path).map_err(|e| disk("sync its log", e))?;
                     open(path, &lazily(&mut database())?)
                 }
@@ -93,7 +93,7 @@ impl Rocks {
     }
 }
 
-/// Makes all logs durable as far as they were written.
+/// Fsyncs all WAL files.
 fn sync_logs(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let path = entry?.path();
@@ -140,7 +140,7 @@ fn database() -> Options {
     options
 }
 
-/// The same, but what is replayed stays in the logs.
+/// Adds the option that keeps replayed records in the WAL instead of flushing them.
 fn lazily(options: &mut Options) -> Result<Options, StoreError> {
     let lazy = options.get_options_from_string("avoid_flush_during_recovery=true");
     lazy.map_err(|e| trouble("set the options of the database", e))
@@ -207,7 +207,7 @@ impl Tables for Rocks {
 
     fn view(&self, family: Family) -> Result<RocksView, StoreError> {
         let db = Arc::clone(&self.db);
-        // One question and one answer at a time. The first answer is empty, and says that the view exists.
+        // One request and one response at a time. The first response is empty, and confirms that the iterator exists.
         let (ask, asked) = sync_channel(1);
         let (answer, answers) = sync_channel(1);
         let reader = std::thread::Builder::new()
@@ -227,7 +227,7 @@ impl Tables for Rocks {
     }
 }
 
-/// A table of a RocksDB as it was.
+/// A point-in-time view of a column family.
 ///
 /// An iterator of RocksDB is such a view, but it borrows the database. So it is on the stack of its own thread, which
 /// returns one piece after the other. Dropping the view ends the thread, and only then can the database close.
@@ -308,7 +308,7 @@ fn disk(what: &'static str, error: io::Error) -> StoreError {
     StoreError::Disk { what, source }
 }
 
-/// What an error of an open database means.
+/// Classifies an error of an open database.
 fn trouble(what: &'static str, error: rocksdb::Error) -> StoreError {
     let text: &str = error.as_ref();
     // RocksDB passes on the system's reason only as text.
@@ -325,7 +325,7 @@ fn trouble(what: &'static str, error: rocksdb::Error) -> StoreError {
     }
 }
 
-/// What an error of opening means.
+/// Classifies an error from opening the database.
 fn refused(error: rocksdb::Error) -> StoreError {
     let text: &str = error.as_ref();
     if error.kind() == ErrorKind::IOError && text.contains("/LOCK: ") {

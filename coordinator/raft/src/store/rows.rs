@@ -1,19 +1,16 @@
-//! The rows of the state machine. They change together with the entry that changed them.
+//! The rows of the state machine. They change in the same batch as the applied index.
 
 use super::encode::{self, ROW_BYTES_MAX, keys};
 use super::tables::{Batch, Durability, Family, Pair, Tables};
 use super::{HardState, Membership, Position, Row, RowChange, Store, StoreError, order};
 
-/// What one read of a table brings.
 const READ_BYTES: usize = 1 << 20;
 
 impl<T: Tables> Store<T> {
-    /// Changes rows as the entries up to `position` say, and perhaps the members. The same batch says that these
-    /// entries are applied and committed.
+    /// Writes the row changes of the entries up to `position`, and any new membership. The same batch marks these entries as applied and committed.
     ///
     /// # Errors
-    /// `StoreError::Order` when the entries are not in the log, not committed by `hard`, or applied already; `StoreError::TooLarge`;
-    /// others by cause.
+    /// `StoreError::Order` if the entries are not in the log, not committed by `hard`, or already applied.
     pub fn apply(
         &mut self,
         rows: Vec<RowChange>,
@@ -61,21 +58,17 @@ impl<T: Tables> Store<T> {
         Ok(())
     }
 
-    /// Reads one row.
     pub fn row(&self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.tables.get(self.side.family(), &encode::row_key(table, key)?)
     }
 
-    /// Gives all rows, in order, to `read`.
-    ///
-    /// # Errors
-    /// When they cannot be read to their end: what `read` made of them is dropped.
+    /// Passes all rows, in order, to `read`. If they cannot all be read, the result of `read` is dropped.
     pub fn read_rows<R>(&self, read: impl FnOnce(&mut dyn Iterator<Item = Row>) -> R) -> Result<R, StoreError> {
         read_family(&self.tables, self.side.family(), |_, _| {}, read)
     }
 }
 
-/// Gives all rows of a family, in order, to `read`, and their bytes to `see`, also of those that `read` leaves.
+/// Passes a family's rows, in order, to `read`. `see` gets the bytes of every row, including those that `read` does not consume.
 pub(super) fn read_family<T: Tables, R>(
     tables: &T,
     family: Family,
@@ -97,7 +90,7 @@ pub(super) fn read_family<T: Tables, R>(
     }
 }
 
-/// All pairs of a table, read piece by piece. An error ends it, and is kept.
+/// Iterates over a table in batches. An error ends the iteration, and is kept in `error`.
 struct Pairs<'a, T> {
     tables: &'a T,
     family: Family,

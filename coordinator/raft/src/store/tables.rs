@@ -13,11 +13,11 @@ use super::StoreError;
 pub enum Family {
     /// Entries of the log, by index.
     Log,
-    /// Single facts by name: the stamp, the vote, what is applied.
+    /// Metadata by name, such as the stamp, the hard state and the applied index.
     Meta,
     /// Rows of the state machine, one side.
     RowsA,
-    /// Rows of the state machine, the other side: one is current, into the other a snapshot is loaded.
+    /// The other side of the rows. One side is active, and snapshots are loaded into the other.
     RowsB,
 }
 
@@ -27,25 +27,21 @@ impl Family {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
-    /// Sets a key's value.
     Put {
         family: Family,
         key: Vec<u8>,
         value: Vec<u8>,
     },
-    /// Removes a key, if it is there.
     Delete { family: Family, key: Vec<u8> },
     /// Removes all keys from `from` (included) to `to` (excluded).
     DeleteRange {
         family: Family,
-        /// The first key that goes.
         from: Vec<u8>,
-        /// The first key that stays.
         to: Vec<u8>,
     },
 }
 
-/// Changes that happen together, in this order.
+/// Operations that are applied atomically, in this order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Batch {
     ops: Vec<Op>,
@@ -67,7 +63,7 @@ impl Batch {
         });
     }
 
-    /// Adds the removal of a range; `to` stays.
+    /// Adds a range deletion. `to` is exclusive.
     pub fn delete_range(&mut self, family: Family, from: impl Into<Vec<u8>>, to: impl Into<Vec<u8>>) {
         self.ops.push(Op::DeleteRange {
             family,
@@ -89,10 +85,10 @@ impl Batch {
     }
 }
 
-/// When a write must survive a crash.
+/// When a write becomes durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// When it returns.
+    /// Before the write returns.
     Synced,
     /// When a later write is synced.
     Later,
@@ -100,15 +96,11 @@ pub enum Durability {
 
 pub type Pair = (Vec<u8>, Vec<u8>);
 
-/// Four tables in one place. One process and one owner writes.
+/// The four tables of a store. They have a single writer.
 pub trait Tables: Send + 'static {
-    /// A table as it was at one moment.
     type View: View;
 
-    /// Writes a batch.
-    ///
-    /// # Errors
-    /// [`StoreError::Full`], [`StoreError::Disk`]: whether the batch happened is unknown.
+    /// Writes a batch. After [`StoreError::Full`] or [`StoreError::Disk`], it is unknown whether the batch was written.
     fn write(&mut self, batch: Batch, durability: Durability) -> Result<(), StoreError>;
 
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
@@ -117,12 +109,12 @@ pub trait Tables: Send + 'static {
     /// returns at least one pair if there is any.
     fn scan(&self, family: Family, from: &[u8], bytes_max: usize) -> Result<Vec<Pair>, StoreError>;
 
-    /// Fixes a table as it is now, for reading it in order while it changes. Takes time that does not depend on the table's size.
+    /// Takes a point-in-time view of a table, to read it in order while it changes. The cost does not depend on the table's size.
     fn view(&self, family: Family) -> Result<Self::View, StoreError>;
 }
 
-/// A table as it was at one moment, read once from its first key to its last. Owned: it may go to another thread.
+/// A point-in-time view of a table, read once from its first key to its last. It may move to another thread.
 pub trait View: Send + 'static {
-    /// The next pairs, as [`Tables::scan`] bounds them. None means that all were read.
+    /// The next pairs, limited as in [`Tables::scan`]. An empty result means that all were read.
     fn next(&mut self, bytes_max: usize) -> Result<Vec<Pair>, StoreError>;
 }

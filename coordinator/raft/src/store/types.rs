@@ -1,4 +1,4 @@
-//! What is stored: entries, votes, positions, and who is a member.
+//! The stored types: entries, hard state, positions and membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,21 +11,18 @@ pub const MEMBERS_MAX: usize = 16;
 /// Longest address of a member: a host name has at most 253 bytes.
 pub const ADDRESS_BYTES_MAX: usize = 512;
 
-/// Whose a store is.
+/// The owner of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// The member.
     pub node: MemberId,
-    /// The cluster's identity, drawn when it was made.
+    /// The cluster's random id.
     pub cluster: [u8; 16],
 }
 
-/// A place in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Position {
-    /// The entry's index; the first entry ever has 1, and 0 means none.
+    /// Indexes start at 1, and 0 means no entry.
     pub index: u64,
-    /// The term of the leader that made it.
     pub term: u64,
 }
 
@@ -37,7 +34,7 @@ impl Position {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A command for the state machine, or empty: a new leader's first entry.
+    /// A command for the state machine. An empty one is a new leader's no-op.
     Command,
     Change,
 }
@@ -45,7 +42,6 @@ pub enum EntryKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub index: u64,
-    /// The term of the leader that made it.
     pub term: u64,
     pub kind: EntryKind,
     pub data: Bytes,
@@ -57,33 +53,28 @@ impl Entry {
     }
 }
 
-/// What a member must not forget: its term, its vote in that term, and how far the log is committed.
+/// Raft's persistent state: the term, the vote in that term, and the commit index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HardState {
-    /// The latest term seen.
     pub term: u64,
-    /// Who got the vote in it; 0 for nobody.
+    /// The member voted for in this term, or 0 for none.
     pub vote: u64,
-    /// The last entry known to be committed.
     pub commit: u64,
 }
 
-/// A row of the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// The machine's own numbering of its tables.
+    /// The table number, which the state machine defines.
     pub table: u8,
-    /// The row's key.
     pub key: Vec<u8>,
-    /// The row's content.
     pub value: Vec<u8>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Where the others reach it, as it said when it joined.
+    /// The address that the member advertised when it joined.
     pub address: Vec<u8>,
-    /// Whether it is to vote as soon as it has caught up.
+    /// Whether the member is promoted to voter as soon as it has caught up.
     pub to_vote: bool,
 }
 
@@ -92,19 +83,19 @@ pub struct Member {
 /// While the set of voters is being changed by more than one, majorities of both `voters` and `outgoing` decide (joint consensus).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Membership {
-    /// Who votes (from the change on, if one is under way).
+    /// The voters. During joint consensus, these are the new voters.
     pub voters: BTreeSet<MemberId>,
-    /// Who voted before the change that is under way; else empty.
+    /// The old voters during joint consensus, and otherwise empty.
     pub outgoing: BTreeSet<MemberId>,
-    /// Who receives the log and does not vote.
+    /// Members that receive the log but do not vote.
     pub learners: BTreeSet<MemberId>,
     /// Voters of `outgoing` that are learners when the change is done.
     pub learners_next: BTreeSet<MemberId>,
-    /// Whether the leader ends the change that is under way by itself.
+    /// Whether the leader leaves joint consensus automatically.
     pub auto_leave: bool,
-    /// All of the above, with their addresses. A store that waits for its first snapshot has addresses alone.
+    /// All of the above, with their addresses. A store that waits for its first snapshot has only addresses.
     pub members: BTreeMap<MemberId, Member>,
-    /// The greatest number ever given: whoever has a smaller one and is not in `members` was removed for good.
+    /// The highest id ever assigned. An id up to this that is not in `members` was removed permanently.
     pub last_id: MemberId,
 }
 
@@ -120,7 +111,7 @@ impl Membership {
         membership
     }
 
-    /// Where a new member finds the others until it knows better.
+    /// Seed addresses for a joining member, until it learns the real membership.
     pub fn joining(addresses: impl IntoIterator<Item = (MemberId, Vec<u8>)>) -> Self {
         let to_vote = false;
         let members = addresses.into_iter();
@@ -130,38 +121,36 @@ impl Membership {
         }
     }
 
-    /// Whether it says who decides.
+    /// Whether the voters are known. A joining member learns them from its first snapshot.
     pub fn is_known(&self) -> bool {
         !self.voters.is_empty()
     }
 
-    /// Whether a change of more than one voter is under way.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Everybody that takes part.
+    /// All voters and learners.
     pub fn ids(&self) -> BTreeSet<MemberId> {
         let groups = [&self.voters, &self.outgoing, &self.learners, &self.learners_next];
         groups.into_iter().flatten().copied().collect()
     }
 
-    /// Whether this one votes, before or after a change that is under way.
+    /// Whether `id` votes in the old or the new configuration.
     pub fn is_voter(&self, id: MemberId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether this one takes part.
+    /// Whether `id` is a voter or a learner.
     pub fn contains(&self, id: MemberId) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// Whether this one was a member and is not any more.
     pub fn was_removed(&self, id: MemberId) -> bool {
         self.is_known() && id <= self.last_id && !self.contains(id)
     }
 
-    /// Checks what must hold of every membership, also of one that came from elsewhere.
+    /// Checks the invariants of a membership, which may have come from disk or from another member.
     pub fn check(&self) -> Result<(), &'static str> {
         let ids = self.ids();
         if self.members.len() > MEMBERS_MAX || ids.len() > MEMBERS_MAX {
