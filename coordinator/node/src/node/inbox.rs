@@ -32,7 +32,7 @@ pub enum SnapshotStep {
 
 #[derive(Debug)]
 pub struct AskedStep {
-    /// A random id of the sending call, so that steps of two calls are not mixed.
+    /// Identifies the gRPC call that delivers the steps, so that steps of two calls are not mixed.
     pub call: u64,
     pub step: SnapshotStep,
     pub answer: oneshot::Sender<Result<(), String>>,
