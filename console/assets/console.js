@@ -1,9 +1,9 @@
-// Makes pages nicer that work without it: fresh numbers, search while somebody types, keys. Pages say by attributes what they want.
+// Progressive enhancement: auto-refresh, live search and keyboard shortcuts. Pages opt in with data attributes, and work without this script.
 "use strict";
 const $ = (what, from = document) => from.querySelector(what);
 const $$ = (what, from = document) => [...from.querySelectorAll(what)];
 
-// What this browser prefers. The server reads it, so the first paint is right.
+// Preferences are cookies, so that the server renders the first paint correctly.
 const prefer = (name, value) => {
   document.cookie = `${name}=${encodeURIComponent(value)}; Path=/; SameSite=Lax; Max-Age=31536000`;
 };
@@ -11,7 +11,7 @@ const preferred = (name) => {
   const pair = document.cookie.split("; ").find((pair) => pair.startsWith(`${name}=`));
   return decodeURIComponent(pair?.slice(name.length + 1) ?? "");
 };
-// The page again, and never the form that may have led to it.
+// Reloads the page without resubmitting a form.
 const again = () => location.replace(location.href.split("#")[0]);
 
 const root = document.documentElement;
@@ -37,14 +37,14 @@ if (!preferred("zone")) {
   if (preferred("zone") && zone !== root.dataset.zone) again();
 }
 
-// The key of a form makes its change happen once, also if it is sent again because no answer came. After an answer it is another wish: whoever goes back and
-// presses "Back up now" once more wants a new backup, and not the old one.
+// A form keeps its idempotency key until a response arrives, so resubmitting is safe. Then it gets a new key:
+// a user who goes back and presses "Back up now" again wants a new backup.
 const keep = (name, value) => {
   try {
     if (value) sessionStorage.setItem(name, value);
     return sessionStorage.getItem(name);
   } catch {
-    return null; // This browser keeps nothing for us.
+    return null; // Session storage is unavailable.
   }
 };
 const newKey = () => [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
@@ -56,7 +56,7 @@ if (isAnswer) keep("answered", keep("sent"));
 addEventListener("pageshow", renew);
 document.addEventListener("submit", (event) => keep("sent", event.target.elements.key?.value));
 
-// Forms: what their choices show, and which of their buttons work.
+// Shows the fields and enables the buttons that a form's choices call for.
 const follow = () => {
   for (const form of $$("form")) {
     const chosen = new FormData(form);
@@ -66,7 +66,7 @@ const follow = () => {
         return chosen.getAll(name).includes(value);
       });
       part.hidden = !isWanted;
-      // A field that nobody sees is not sent, and not missed.
+      // Disable hidden fields, so that they are neither submitted nor validated.
       if (part.matches("fieldset")) part.disabled = !isWanted;
     }
     const sure = $$("[data-sure]", form).find((input) => !input.closest("[hidden]"));
@@ -87,7 +87,7 @@ const follow = () => {
   }
 };
 
-// Parts of the page are exchanged for those of a newer one.
+// Replaces page fragments with those of a newer response.
 const exchange = (page, isBusy) => {
   for (const part of $$("[data-part]:not([data-part=plan])")) {
     const next = $(`[data-part="${part.dataset.part}"]`, page);
@@ -98,7 +98,7 @@ const exchange = (page, isBusy) => {
 const hasFocus = (part) => part.contains(document.activeElement);
 const isChanged = (field) =>
   /checkbox|radio/.test(field.type) ? field.checked !== field.defaultChecked : field.value !== field.defaultValue;
-// Nothing moves that somebody reads, selects or fills in.
+// Never replace a fragment that the user is reading, selecting or editing.
 const isInUse = (part) =>
   hasFocus(part) ||
   part.matches(":active") ||
@@ -116,7 +116,7 @@ const get = async (address, signal) => {
   }
 };
 
-// What is wrong with the connection, and where it can be helped. Whatever was typed stays.
+// Shows a connection problem, with an optional link. Form input is preserved.
 let lostSince = "";
 const tell = (text, to) => {
   const note = $("#lost");
@@ -132,11 +132,11 @@ const tell = (text, to) => {
   }
 };
 const look = async () => {
-  // What is written down each time it is read, or would only cost the host that reads it, is not fetched again by itself.
+  // Do not auto-refresh pages whose reads are audited, or would only load a worker.
   if ($("[data-still]")) return;
   const address = location.href.split("#")[0];
   const found = await get(address, AbortSignal.timeout(15000));
-  // Somebody searched meanwhile.
+  // The user searched meanwhile.
   if (address !== location.href.split("#")[0]) return;
   if (found.status === 503) {
     lostSince ||= new Date().toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
@@ -161,7 +161,7 @@ if ($("#live") || $("[data-away]")) {
   document.addEventListener("visibilitychange", () => document.hidden || look());
 }
 
-// Search and plans follow what somebody types. An older answer never replaces a newer one.
+// Debounces live search and plans. An older response never replaces a newer one.
 const runs = new WeakMap();
 const ask = (form, wait, address, show) => {
   const last = runs.get(form);
@@ -171,7 +171,7 @@ const ask = (form, wait, address, show) => {
   const run = async () => {
     form.setAttribute("aria-busy", "true");
     const found = await get(address, stop.signal);
-    // No button moves away while somebody presses it.
+    // Do not move a button while the user presses it.
     while (form.matches(":active")) await new Promise((go) => setTimeout(go, 50));
     if (stop.signal.aborted) return;
     form.removeAttribute("aria-busy");
@@ -188,16 +188,16 @@ const plan = (form, wait) => {
   part.setAttribute("aria-busy", "true");
   ask(form, wait, `${form.dataset.plan}?${query(form)}`, ({ page, status, path }) => {
     part.removeAttribute("aria-busy");
-    // The last plan stays, and its button works.
+    // Keep the last plan, whose button still works.
     if (status === 503 || status === 401 || path === "/sign-in") {
       look();
       if (status === 503) plan(form, pause);
       return;
     }
-    // What is wrong with the choices stands where the plan would. There is neither if they are too long for an address.
+    // An error page replaces the plan. There is neither if the form is too long for a URL.
     const found = $("[data-part=plan]", page) ?? $("main", page);
     if (found) part.replaceChildren(...found.childNodes);
-    // It may know more about the choices, too.
+    // The response may update other fragments, too.
     exchange(page, hasFocus);
   });
 };
@@ -228,12 +228,12 @@ document.addEventListener("click", async (event) => {
     await navigator.clipboard.writeText(text.textContent);
     button.textContent = "Copied";
   } catch {
-    // The browser does not allow it here: one key copies what is selected.
+    // The browser denies clipboard access, so select the text for manual copying.
     getSelection().selectAllChildren(text);
   }
 });
 
-// Keys: never while somebody types, never with a modifier.
+// Keyboard shortcuts: never while typing, and never with a modifier.
 const help = $("#help");
 const letters = $("#letters");
 letters.checked = preferred("letters") !== "off";

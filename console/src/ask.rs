@@ -1,4 +1,4 @@
-//! What a page works with: who asks, for what, and the cluster as they may see it.
+//! The context of a request handler: the user, the request's fields, and an API client with the user's rights.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -9,12 +9,12 @@ use crate::api::Api;
 use crate::frame::Frame;
 use crate::reply::Trouble;
 
-/// The field of a form that makes its change happen once.
+/// The form field with the idempotency key.
 const KEY: &str = "key";
-/// Hosts that a page works out while somebody reads it: see [`Ask::key`].
+/// The form field with target hosts that the plan computes. It is not part of the idempotency key: see [`Ask::key`].
 const WORKED_OUT: &str = "on";
 
-/// The fields of a query or of a form, in their order. A name may come more than once.
+/// The fields of a query or form, in order. A name may repeat.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Fields(Vec<(String, String)>);
 
@@ -43,13 +43,12 @@ impl Fields {
         self.get(name).parse().ok()
     }
 
-    /// All but those with this name.
     pub(crate) fn without(&self, name: &str) -> Self {
         let others = self.0.iter().filter(|(known, _)| known != name);
         Self(others.cloned().collect())
     }
 
-    /// The same address with another value, or without the field if that is empty. The page begins anew.
+    /// Builds the URL with one field replaced, or removed if `value` is empty. Resets paging.
     pub(crate) fn with(&self, path: &str, name: &str, value: &str) -> String {
         let others = self.0.iter().filter(|(known, _)| known != name && known != "from");
         let mut fields: Vec<(&str, &str)> = others.map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -58,22 +57,20 @@ impl Fields {
     }
 }
 
-/// One request of somebody who is signed in.
+/// One request of a signed-in user.
 pub(crate) struct Ask {
-    /// The cluster, with their rights.
     pub(crate) api: Api,
-    /// What each page has around it.
     pub(crate) frame: Frame,
-    /// The query of a page, or what a form says.
+    /// The query of a GET, or the form of a POST.
     pub(crate) fields: Fields,
     pub(crate) now: Timestamp,
 }
 
 impl Ask {
-    /// The idempotency key of the form that was sent: if it is sent twice, its change happens once.
+    /// The idempotency key of the submitted form: a form that is sent twice takes effect once.
     ///
-    /// ◆ The cluster looks at nothing but the key of a change that it knows. So the key has all choices in it. Otherwise whoever goes back and chooses
-    /// something else would see the first change again, and the second one would never be made. What the page works out is no choice.
+    /// ◆ The cluster recognises a repeated change by its key alone, so the key covers all of the user's choices, but no computed fields.
+    /// Otherwise a user who goes back and chooses differently would get the first change's result, and the second change would be lost.
     pub(crate) fn key(&self) -> Result<Bytes, Trouble> {
         if unhex::<16>(self.fields.get(KEY)).is_none() {
             let hint = "load the page again";
@@ -86,7 +83,6 @@ impl Ask {
     }
 }
 
-/// Sixteen bytes that follow from these texts.
 fn digest<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> Bytes {
     let mut hasher = blake3::Hasher::new();
     for text in texts {
@@ -95,17 +91,17 @@ fn digest<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> Bytes {
     Bytes::copy_from_slice(&hasher.finalize().as_bytes()[..16])
 }
 
-/// The key of one of many changes that a form makes. `key`: that of the form.
+/// Derives the idempotency key of one change in a bulk action from the form's `key`.
 pub(crate) fn key_for(key: &Bytes, name: &str) -> Bytes {
     digest([&key[..], name.as_bytes()])
 }
 
-/// A new key, for a button of a form that has others, too: `name="key"`.
+/// A new idempotency key, for a button with `name="key"` in a form that has several buttons.
 pub(crate) fn new_key() -> String {
     hex(&random_bytes::<16>())
 }
 
-/// A form's field with a new key, as HTML.
+/// A hidden HTML input with a new idempotency key.
 pub(crate) fn key_field() -> String {
     format!("<input type=\"hidden\" name=\"{KEY}\" value=\"{}\">", new_key())
 }

@@ -1,10 +1,9 @@
-//! Times as people read them, in the time zone that their page names. Pure.
+//! Formats times in the page's time zone. Pure.
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use tresor_vocabulary::{human, zone};
 
-/// Now, and the time zone of a page.
 #[derive(Debug, Clone)]
 pub(crate) struct Clock {
     now: Timestamp,
@@ -12,7 +11,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// `name`: an IANA name. Where nobody knows it, times are in UTC.
+    /// `name` is an IANA time zone. An unknown name falls back to UTC.
     pub(crate) fn new(now: Timestamp, name: &str) -> Self {
         Self {
             now,
@@ -25,7 +24,7 @@ impl Clock {
     }
 
     fn shown(&self, time: &str, form: &str) -> String {
-        // A text that is no time says more than nothing.
+        // Show unparsable text unchanged.
         self.there(time)
             .map_or_else(|| time.to_owned(), |there| there.strftime(form).to_string())
     }
@@ -35,7 +34,7 @@ impl Clock {
         self.shown(time, "%A %-d %B %Y, %H:%M")
     }
 
-    /// `22:30` if it was today, else `20 Dec 22:30`; with the year if that is another one.
+    /// `22:30` for today, else `20 Dec 22:30`. Adds the year if it differs.
     pub(crate) fn short(&self, time: &str) -> String {
         let today = self.now.to_zoned(self.zone.clone());
         let form = match self.there(time) {
@@ -46,7 +45,7 @@ impl Clock {
         self.shown(time, form)
     }
 
-    /// `03:12:41`, as logs have it.
+    /// `03:12:41`, for log lines.
     pub(crate) fn second(&self, time: &str) -> String {
         self.shown(time, "%H:%M:%S")
     }
@@ -64,7 +63,7 @@ impl Clock {
         }
     }
 
-    /// A sentence of the cluster, with its times as [`Self::short`] tells them.
+    /// Reformats the timestamps in a message from the cluster with [`Self::short`].
     pub(crate) fn sentence(&self, text: &str) -> String {
         let told = |word: &str| {
             let time = word.trim_matches(['(', ')', ',', ';', ':', '.']);
@@ -97,7 +96,7 @@ impl Clock {
         }
     }
 
-    /// The clock of the moment: `03:12:41`.
+    /// The current time: `03:12:41`.
     pub(crate) fn now(&self) -> String {
         self.now.to_zoned(self.zone.clone()).strftime("%H:%M:%S").to_string()
     }

@@ -1,4 +1,4 @@
-//! Makes foreign text harmless for the place where it is written. Pure.
+//! Escapes untrusted text for HTML and CSV. Pure.
 
 use std::fmt::{self, Write};
 
@@ -12,7 +12,7 @@ impl askama::filters::Escaper for Html {
     }
 }
 
-/// As text or in a quoted attribute of HTML and SVG. What is no character of HTML becomes U+FFFD.
+/// Escapes text or a quoted attribute for HTML and SVG. Control characters become U+FFFD.
 pub(crate) fn html(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     write_html(&mut safe, text).expect("a string takes everything");
@@ -28,7 +28,7 @@ fn write_html(to: &mut impl Write, text: &str) -> fmt::Result {
             '"' => to.write_str("&quot;"),
             '\'' => to.write_str("&#39;"),
             '\n' | '\t' => to.write_char(' '),
-            // Characters that change the direction of writing could make one name look like another.
+            // Bidirectional control characters could spoof a name.
             c if c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') => {
                 to.write_char('\u{fffd}')
             }
@@ -38,7 +38,7 @@ fn write_html(to: &mut impl Write, text: &str) -> fmt::Result {
     Ok(())
 }
 
-/// As a field of CSV (RFC 4180). What a spreadsheet would take for a formula gets an apostrophe before it, as OWASP advises; numbers stay numbers.
+/// Escapes a CSV field (RFC 4180). An apostrophe precedes text that a spreadsheet would run as a formula, as OWASP advises. Numbers are exempt.
 pub(crate) fn csv(field: &str) -> String {
     let is_number = field.parse::<f64>().is_ok_and(f64::is_finite);
     let is_formula = field.starts_with(['=', '+', '-', '@', '\t', '\r', '\n']) && !is_number;

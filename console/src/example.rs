@@ -3,11 +3,11 @@ use tresor_console::report::window::Window;
 use tresor_proto::v1::AuditEntry;
 
 fn main() -> Result<(), String> {
-    // A report covers some time.
+    // A report covers a time window.
     let now = "2026-11-22T10:30:00Z".parse().map_err(|_| "no time")?;
     let window = Window::new(Some("2026-11-21"), None, None, now)?;
 
-    // It takes the rows of the cluster one by one, the newest first, and says when it has enough.
+    // Feed it the cluster's entries, newest first. It returns false once they are older than the window.
     let mut fold = Fold::new(window, usize::MAX);
     let entry = |time: &str| AuditEntry {
         time: time.to_owned(),

@@ -1,4 +1,4 @@
-//! What each page has around it: where one is, who one is, and how things stand.
+//! The layout around every page: navigation, the current user, and alert counts.
 
 use std::collections::BTreeMap;
 
@@ -57,12 +57,12 @@ impl Section {
     }
 }
 
-/// Who looks.
+/// The current user and their permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Who {
     pub(crate) name: String,
     pub(crate) role: String,
-    /// Methods that they may not call, and who may.
+    /// Denied methods, each with the roles that may call it.
     denied: BTreeMap<String, String>,
 }
 
@@ -78,50 +78,46 @@ impl Who {
         }
     }
 
-    /// Why they may not call a method of `Admin`; none: they may.
+    /// Why the user may not call this `Admin` method; none if they may.
     pub(crate) fn may(&self, method: &str) -> Option<String> {
         let holders = self.denied.get(method)?;
         Some(format!("your role is {}, and this needs {holders}", self.role))
     }
 }
 
-/// The node of a home, as far as pages speak of it.
+/// The state of the node in standalone mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Home {
-    /// The node runs for commands only: jobs end with them, and nobody runs schedules.
+    /// The node runs only while a command does: jobs end with the command, and schedules do not run.
     pub is_brief: bool,
 }
 
-/// Around each page.
 #[derive(Debug, Clone)]
 pub(crate) struct Frame {
-    /// What the page is about.
     pub(crate) title: String,
     pub(crate) section: Section,
-    /// The cluster; `home` for the node of one.
+    /// The cluster's name; `home` in standalone mode.
     pub(crate) cluster: String,
     pub(crate) who: Who,
-    /// Items that are not safe.
     pub(crate) not_safe: u64,
-    /// Workers and coordinators that do not answer.
+    /// The number of offline workers.
     pub(crate) silent: u64,
     pub(crate) clock: Clock,
     pub(crate) home: Option<Home>,
-    /// Somebody signed in here and can sign out.
+    /// The user signed in with a token, and can sign out.
     pub(crate) has_session: bool,
-    /// `light` or `dark`; empty: as the system.
+    /// `light` or `dark`; empty: follow the system.
     pub(crate) theme: &'static str,
 }
 
 impl Frame {
-    /// With the page's own title, and its place in the menu.
     pub(crate) fn titled(mut self, title: impl Into<String>, section: Section) -> Self {
         self.title = title.into();
         self.section = section;
         self
     }
 
-    /// The browser's tab tells how things stand, too.
+    /// The title of the browser tab, with the number of unsafe items.
     pub(crate) fn tab(&self) -> String {
         match self.not_safe {
             0 => format!("{} · {}", self.title, self.cluster),
@@ -129,7 +125,7 @@ impl Frame {
         }
     }
 
-    /// The number beside an entry of the menu, and what it counts.
+    /// The badge of a menu entry: a count and its label.
     pub(crate) fn alarm(&self, section: &Section) -> Option<(u64, &'static str)> {
         let alarm = match section {
             Section::Items => (self.not_safe, "not safe"),
@@ -139,7 +135,7 @@ impl Frame {
         Some(alarm).filter(|(number, _)| *number > 0)
     }
 
-    /// Before anything is known.
+    /// A frame for use before the cluster has answered.
     pub(crate) fn empty(now: Timestamp, zone: &str) -> Self {
         Self {
             title: String::from("Tresor"),
@@ -156,7 +152,6 @@ impl Frame {
     }
 }
 
-/// Items whose newest point is not as new as it should be.
 pub(crate) fn not_safe(counts: &v1::ItemCounts) -> u64 {
     counts.damaged + counts.late + counts.failing + counts.never
 }

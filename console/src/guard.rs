@@ -1,26 +1,22 @@
-//! Decides whether a request may come from where it comes: other pages in the same browser must not act for whoever is signed in. Pure.
+//! Protects against cross-site request forgery (CSRF) and DNS rebinding. Pure.
 
 use std::net::IpAddr;
 
-/// What a browser tells of a request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Seen<'a> {
-    /// It may change something: anything but GET and HEAD.
+    /// Any method but GET and HEAD.
     pub(crate) is_change: bool,
-    /// The header `Host`.
     pub(crate) host: &'a str,
-    /// The header `Origin`.
     pub(crate) origin: Option<&'a str>,
     /// The header `Sec-Fetch-Site`.
     pub(crate) site: Option<&'a str>,
-    /// It shows a token of its own, as programs do. No browser adds that by itself.
+    /// The request has a bearer token. Browsers never add one by themselves.
     pub(crate) has_token: bool,
 }
 
-/// Why a request is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Foreign {
-    /// A name that leads to this machine may be anybody's.
+    /// Any domain can resolve to the loopback address.
     #[error("open this console as 127.0.0.1 or localhost")]
     Host,
     #[error("another page has sent this request; open the console, and do it there")]
@@ -35,9 +31,9 @@ fn name_of(host: &str) -> &str {
     }
 }
 
-/// `is_local`: the console answers this machine alone, and whoever asks needs no token.
+/// `is_local`: the console serves only this host, and its users need no token.
 pub(crate) fn check(seen: Seen<'_>, is_local: bool) -> Result<(), Foreign> {
-    // A foreign page can let a name of its own lead to 127.0.0.1, and then asks us as if we were its own server. No name looks like an address.
+    // DNS rebinding: a foreign site can resolve its own name to 127.0.0.1, and so become same-origin. No DNS name parses as an IP address.
     let name = name_of(seen.host);
     if is_local && name != "localhost" && !name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
         return Err(Foreign::Host);
@@ -47,7 +43,7 @@ pub(crate) fn check(seen: Seen<'_>, is_local: bool) -> Result<(), Foreign> {
     }
     let is_own = match (seen.site, seen.origin) {
         (Some(site), _) => site == "same-origin",
-        // An old browser. The scheme does not matter: the same host is ours with either.
+        // Old browsers send only `Origin`. Ignore the scheme: the same host is ours with either.
         (None, Some(origin)) => origin
             .split_once("://")
             .is_some_and(|(_, host)| !host.is_empty() && host == seen.host),

@@ -1,7 +1,7 @@
-//! The calls of `Admin` as JSON over HTTP, for programs: `POST /tresor.v1.Admin/METHOD`.
+//! The HTTP API: the `Admin` service as JSON, at `POST /tresor.v1.Admin/METHOD`.
 //!
-//! Messages are translated by their descriptions in the `.proto` files, so a new method needs nothing here. Fields have the names of these files. Who may call what is
-//! decided by the cluster, by the caller's token. A stream answers one JSON object a line.
+//! Protobuf descriptors drive the translation, so a new method needs no code here. Fields keep their `.proto` names.
+//! The cluster authorises each call by the caller's token. A streaming method returns one JSON object per line.
 
 use std::error::Error as _;
 use std::sync::{Arc, LazyLock};
@@ -27,9 +27,7 @@ use tresor_vocabulary::ids::random_bytes;
 
 use crate::api::{Api, Upstream};
 
-/// What the addresses begin with.
 pub(crate) const PREFIX: &str = "/tresor.v1.Admin/";
-/// The largest answer.
 const ANSWER_MAX: usize = 64 << 20;
 const KEY: &str = "idempotency_key";
 
@@ -41,7 +39,7 @@ fn method_named(name: &str) -> Option<MethodDescriptor> {
     admin.methods().find(|method| method.name() == name)
 }
 
-/// Messages as their bytes.
+/// A codec that passes encoded messages through.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Raw;
 
@@ -79,7 +77,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Reads a request. A change without an idempotency key gets one: then it must not be sent again.
+/// Parses a request. A change without an idempotency key gets a random one, so it is not safe to resend.
 fn read(wanted: &MessageDescriptor, body: &[u8]) -> Result<Bytes, String> {
     let body: &[u8] = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let mut text = serde_json::Deserializer::from_slice(body);
@@ -93,7 +91,7 @@ fn read(wanted: &MessageDescriptor, body: &[u8]) -> Result<Bytes, String> {
     Ok(message.encode_to_vec().into())
 }
 
-/// Writes an answer. All of its fields are there, also those that are empty.
+/// Serialises a response, including empty fields.
 fn write(found: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, String> {
     let message = DynamicMessage::decode(found.clone(), message).map_err(|error| error.to_string())?;
     let options = SerializeOptions::new()
@@ -106,10 +104,10 @@ fn write(found: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, String> {
     Ok(text.into_inner())
 }
 
-/// What helps, where the cluster does not say it.
+/// The error kind of a status that has no `ErrorInfo`.
 fn kind_of(status: &Status) -> Kind {
     match status.code() {
-        // The connection broke. That has many codes, and always a source.
+        // A transport error has one of many codes, but always a source.
         _ if status.source().is_some() => Kind::Retry,
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => Kind::Retry,
         Code::InvalidArgument => Kind::Invalid,
@@ -159,7 +157,7 @@ fn json(code: StatusCode, text: impl Into<Body>) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], text.into()).into_response()
 }
 
-/// Makes a call. `token`: none if nobody is known.
+/// Forwards one call. `token` is none if the caller is not authenticated.
 pub(crate) async fn call(
     upstream: &Arc<dyn Upstream>,
     token: Option<Option<ApiToken>>,
@@ -189,7 +187,7 @@ pub(crate) async fn call(
             let info = ErrorInfo::of(&status);
             let kind = info.as_ref().map_or_else(|| kind_of(&status), ErrorInfo::kind);
             if kind == Kind::Retry {
-                // The program sends it again, and then somebody else is to answer.
+                // Let the client's retry reach another coordinator.
                 upstream.lost(&info.unwrap_or_default().leader);
             }
             refused(&status)
@@ -222,7 +220,7 @@ async fn send(
         Ok(Bytes::from(line))
     };
     let lines = answers.map(move |answer| answer.and_then(&line));
-    // The last line says why the stream ended, if it did not end well.
+    // If the stream fails, its last line is the error.
     let lines = lines
         .or_else(|status| async move { Ok::<_, std::io::Error>(Bytes::from([error(&status), vec![b'\n']].concat())) });
     let kind = [(header::CONTENT_TYPE, "application/x-ndjson")];

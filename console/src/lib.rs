@@ -1,15 +1,14 @@
-//! The web console, and reports: what people see of a cluster or a home in a browser.
+//! The web console and the reports, for a cluster or standalone mode.
 //!
-//! The console is a client of the `Admin` service, as the command line is. It keeps nothing, and has no rights of its own: each call carries the token of whoever looks.
-//! Pages are whole documents that the server writes. Scripts only make them nicer.
+//! The console is a client of the `Admin` service, like the command line. It is stateless, and has no rights of its own: each call carries
+//! the user's token. The server renders whole pages, and scripts are only progressive enhancement.
 //!
 //! # Where to start
 //!
-//! `routes.rs` has all addresses, with what their callers may have to do. `server.rs` takes a request, and finds out who asks (`session.rs`) and whether the
-//! request may come from where it comes (`guard.rs`). Then one function of `pages/` asks the cluster (`api.rs`), and fills a template of `templates/`.
-//! `json.rs` gives programs the same calls as JSON.
+//! `routes.rs` lists all routes and the permission that each needs. `server.rs` checks a request's origin (`guard.rs`), and authenticates it
+//! (`session.rs`). Then a handler in `pages/` calls the cluster (`api.rs`), and renders a template from `templates/`. `json.rs` is the HTTP API.
 //!
-//! [`report`] adds up what happened in some weeks, and draws it for browsers, terminals and spreadsheets.
+//! [`report`] aggregates a time window, and renders it as HTML, text or CSV.
 //!
 //! # Example
 #![doc = "```"]

@@ -1,6 +1,6 @@
-//! Counts wrong tokens by the address of the browser.
+//! Throttles failed sign-ins by client address.
 //!
-//! The cluster counts them by the address of the console, which is one for all. So somebody who guesses is stopped here, and does not keep others from signing in.
+//! The cluster sees only the console's address, which all users share. Throttling here keeps one attacker from locking out the others.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -10,17 +10,16 @@ use std::time::{Duration, Instant};
 
 use tresor_vocabulary::ids::TokenId;
 
-/// Wrong tokens of an address that count for nothing.
+/// Failures that an address may have before it is blocked.
 const FREE: u32 = 3;
-/// After this time one of them is forgotten.
+/// One failure expires per interval.
 const PAUSE: Duration = Duration::from_secs(60);
-/// Addresses that are remembered. The one that waits longest is forgotten first.
+/// Tracked addresses. The oldest entry is evicted first.
 const ADDRESSES_MAX: usize = 4096;
 
-/// Tokens that were right. Their sessions end some time, and that is no guess.
+/// Remembered valid tokens. When such a token's session expires, that does not count as a failure.
 const RIGHT_MAX: usize = 4096;
 
-/// Wrong tokens of late.
 #[derive(Debug, Default)]
 pub(crate) struct Tries {
     wrong: Mutex<HashMap<IpAddr, (u32, Instant)>>,
@@ -31,7 +30,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Makes room for one more.
+/// Evicts the oldest entry if the map is full.
 fn trim<K: Copy + Eq + Hash, V>(map: &mut HashMap<K, V>, most: usize, time: fn(&V) -> Instant) {
     if map.len() >= most
         && let Some(oldest) = map.iter().min_by_key(|(_, value)| time(value)).map(|(key, _)| *key)
@@ -40,7 +39,7 @@ fn trim<K: Copy + Eq + Hash, V>(map: &mut HashMap<K, V>, most: usize, time: fn(&
     }
 }
 
-/// Whoever has this address. A network gives one browser 2^64 addresses of IPv6.
+/// Groups IPv6 addresses by /64, because one client can use the whole prefix.
 fn key(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(v6) if v6.to_ipv4_mapped().is_none() => {
@@ -52,7 +51,7 @@ fn key(address: IpAddr) -> IpAddr {
 }
 
 impl Tries {
-    /// Whether the cluster may be asked with this token, for somebody at this address.
+    /// Whether this client may try this token against the cluster.
     pub(crate) fn may(&self, address: IpAddr, token: TokenId, now: Instant) -> bool {
         if locked(&self.right).contains_key(&token) {
             return true;
@@ -69,7 +68,7 @@ impl Tries {
         *count < FREE
     }
 
-    /// The cluster knows the token, or it does not.
+    /// Records whether the cluster accepted the token.
     pub(crate) fn heard(&self, address: IpAddr, token: TokenId, is_right: bool, now: Instant) {
         let mut right = locked(&self.right);
         if is_right {

@@ -1,46 +1,41 @@
-//! What a request gets: a page, another address, a file, or why there is none.
+//! The results of request handlers: a page, a redirect, a download or an error.
 
 use askama::Template;
 use axum::body::Body;
 use tresor_vocabulary::failure::Kind;
 
-/// An answer.
 pub(crate) enum Reply {
-    /// A whole document, or a part of one.
+    /// An HTML document or fragment.
     Page(String),
-    /// Look there now. After a change: so loading the page again does not repeat it.
+    /// A redirect. It follows each change, so that a reload does not repeat the change.
     Go(String),
-    /// Something to be saved.
     File {
         name: String,
-        /// Its media type.
+        /// The media type.
         kind: &'static str,
         body: Body,
     },
 }
 
-/// Why there is no answer. Each has a page that says what to do.
+/// Why a request failed. Each variant has an error page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Trouble {
-    /// Nobody is signed in, or not any more.
+    /// The user is not signed in, or the session has ended.
     SignIn,
-    /// The role of who asks does not allow it.
+    /// The user's role does not allow the request.
     Denied(String),
-    /// There is no such thing.
     Missing(String),
-    /// The cluster does not do it.
     Refused {
         kind: Kind,
-        /// The field that is wrong, if one is.
+        /// The invalid field, if any.
         field: String,
         message: String,
         hint: String,
     },
-    /// Too many wrong tokens came from there.
+    /// The client's address is throttled after too many wrong tokens.
     Guessing,
-    /// Nobody answers.
+    /// The cluster is unreachable.
     Away(String),
-    /// A defect of ours.
     Bug(String),
 }
 
@@ -55,7 +50,6 @@ impl Trouble {
     }
 }
 
-/// Fills a template.
 pub(crate) fn page(template: &impl Template) -> Result<Reply, Trouble> {
     let page = template.render().map_err(|error| Trouble::Bug(error.to_string()))?;
     Ok(Reply::Page(page))

@@ -1,6 +1,4 @@
-//! All addresses of the console, and what their callers may have to do.
-//!
-//! An address has a fixed path. Whatever names something is in its query.
+//! All routes, each with the permission that it needs. Paths are fixed, and names go into the query.
 
 use futures::future::BoxFuture;
 
@@ -11,12 +9,11 @@ use crate::pages::{
 };
 use crate::reply::{Reply, Trouble};
 
-/// An address.
 pub(crate) struct Route {
-    /// It changes something (POST); else it only looks (GET).
+    /// POST if true, else GET.
     pub(crate) is_change: bool,
     pub(crate) path: &'static str,
-    /// The method of `Admin` that its callers must be allowed to call. The cluster checks it again with each call.
+    /// The `Admin` method that the user must be allowed to call. The cluster checks each call again.
     pub(crate) needs: &'static str,
     pub(crate) run: fn(Ask) -> BoxFuture<'static, Result<Reply, Trouble>>,
 }
@@ -40,7 +37,7 @@ macro_rules! route {
     };
 }
 
-/// All of them, by path.
+/// Sorted by path.
 #[rustfmt::skip]
 pub(crate) const ROUTES: &[Route] = &[
     route!(GET "/" GetStatus overview::show),

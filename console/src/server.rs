@@ -1,4 +1,4 @@
-//! Takes a request: may it come from there, who asks, which page?
+//! The HTTP server: origin check, authentication and routing.
 
 use std::io;
 use std::net::IpAddr;
@@ -33,15 +33,15 @@ use crate::session::{Came, Door, cookie};
 use crate::tls::{Browsers, Certificate, Peer};
 use crate::words::url;
 
-/// Largest form: some thousand names that were pasted.
+/// Largest form: enough for some thousand pasted names.
 const FORM_MAX: usize = 1 << 20;
-/// How long requests may still take when the console ends. A download, or a program that watches a job, could go on for hours.
+/// Grace period for requests at shutdown. A download or a job watch could otherwise last for hours.
 const LAST: Duration = Duration::from_secs(5);
-/// What a page may load and do: only what this server has, and nothing inline. So text that slipped through as markup could do nothing.
+/// The Content Security Policy: only this server's resources, and nothing inline. So injected markup cannot run.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 const HTML: &str = "text/html; charset=utf-8";
 
-/// What is served as it is: its path, media type and contents.
+/// Static assets: path, media type and contents.
 const ASSETS: [(&str, &str, &str); 5] = [
     (
         "/style.css",
@@ -54,27 +54,24 @@ const ASSETS: [(&str, &str, &str); 5] = [
         include_str!("../assets/console.js"),
     ),
     ("/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
-    // For programs.
+    // For API clients.
     ("/tresor/v1/admin.proto", "text/plain; charset=utf-8", v1::ADMIN),
     ("/tresor/v1/agent.proto", "text/plain; charset=utf-8", v1::AGENT),
 ];
 
-/// A console.
+/// The configuration of a console server.
 pub struct Console {
-    /// Whom it asks.
+    /// The connection to the cluster or the standalone node.
     pub upstream: Arc<dyn Upstream>,
-    /// Who may come in.
+    /// How users authenticate.
     pub door: Door,
-    /// The time zone of people who have chosen none, by its IANA name.
+    /// The default time zone, as an IANA name.
     pub zone: String,
 }
 
 type Shared = Arc<Console>;
 
-/// Serves a console until `stop` is cancelled, and some seconds more for requests that are under way.
-///
-/// # Errors
-/// When the certificate cannot be used, or the listener fails.
+/// Serves a console until `stop` is cancelled, plus a grace period. Fails if the certificate is unusable, or the listener fails.
 pub async fn serve(
     listener: TcpListener,
     certificate: Option<Certificate>,
@@ -100,7 +97,7 @@ fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// The token that a program shows. Browsers send no such thing by themselves, as they do with passwords of a proxy.
+/// An API client's bearer token. Browsers never send one by themselves, unlike a proxy's password.
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     text(headers, &header::AUTHORIZATION)?.strip_prefix("Bearer ")
 }
@@ -116,7 +113,7 @@ async fn answer(State(console): State<Shared>, ConnectInfo(from): ConnectInfo<Pe
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    // Pages are those of one person at one moment. Going back in a browser may show them again.
+    // Pages are per user and change often. The back button may still show them from its cache.
     headers
         .entry(header::CACHE_CONTROL)
         .or_insert(HeaderValue::from_static("private, no-cache"));
@@ -133,20 +130,20 @@ fn page(status: StatusCode, page: String) -> Response {
     (status, [(header::CONTENT_TYPE, HTML)], page).into_response()
 }
 
-/// Says why there is no page. `is_change`: a form was sent.
+/// Responds with the error page. `is_change`: the request submitted a form.
 fn sorry(frame: Frame, trouble: Trouble, is_change: bool) -> Response {
     let (status, text) = trouble::show(frame, trouble, is_change);
     page(status, text)
 }
 
-/// The page of ours that somebody was on.
+/// The path and query of the `Referer`.
 fn page_before(headers: &HeaderMap) -> String {
     let page = text(headers, &header::REFERER).and_then(|page| page.parse::<Uri>().ok());
     let page = page.as_ref().and_then(Uri::path_and_query);
     page.map_or("/", |page| page.as_str()).to_owned()
 }
 
-/// Leads a browser to another address of ours, with GET.
+/// Redirects with 303 See Other.
 fn go(to: &str, cookie: Option<String>) -> Response {
     let mut response = StatusCode::SEE_OTHER.into_response();
     let headers = response.headers_mut();
@@ -234,7 +231,7 @@ impl Console {
             let request = v1::EndSessionRequest {
                 idempotency_key: random_bytes::<16>().to_vec().into(),
             };
-            // Whatever the cluster says: this browser forgets it.
+            // Clear the cookie even if the cluster fails to end the session.
             if let Err(trouble) = api.end_session(request).await {
                 tracing::info!(
                     ?trouble,
@@ -256,7 +253,7 @@ impl Console {
             Ok(Reply::Page(text)) => page(StatusCode::OK, text),
             Ok(Reply::Go(to)) => go(&to, None),
             Ok(Reply::File { name, kind, body }) => file(&name, kind, body),
-            // The link is the right one, and the cluster does not know the login behind it any more.
+            // The link's key is valid, but the cluster no longer accepts the console's login.
             Err(Trouble::SignIn) if self.door.is_local() => {
                 let hint = "run `tresor login`, and start the console again";
                 let ended = Trouble::refused(Kind::Denied, "the cluster no longer accepts your login", hint);
@@ -282,11 +279,11 @@ impl Console {
         (route.run)(ask).await
     }
 
-    /// What each page says around itself.
+    /// Fills the frame with the user, the cluster's name and the alert counts.
     async fn look_around(&self, api: &Api, frame: &mut Frame) -> Result<(), Trouble> {
         let status = v1::GetStatusRequest { brief: true };
         let (who, status) = try_join!(api.who_am_i(v1::WhoAmIRequest {}), api.get_status(status))?;
-        // Another process may have become the node with this answer.
+        // Another process may have taken over the node during these calls.
         frame.home = self.upstream.home();
         frame.who = Who::of(&who);
         frame.cluster = match frame.home {
@@ -298,7 +295,7 @@ impl Console {
         Ok(())
     }
 
-    /// Programs show their token. A page's own script has the session of its browser.
+    /// Authenticates an API call by its bearer token, or else by the session cookie.
     fn programs_token(&self, headers: &HeaderMap) -> Option<Option<ApiToken>> {
         let came = match bearer(headers) {
             Some(shown) => self.door.program(shown.trim()),
@@ -310,22 +307,22 @@ impl Console {
         }
     }
 
-    /// For whoever is not signed in: what they wanted comes after that.
+    /// Redirects to the sign-in page, which then returns to `wanted`.
     fn turn_away(&self, frame: Frame, headers: &HeaderMap, wanted: &str, is_change: bool) -> Response {
         if self.door.is_local() {
             return sorry(frame, Trouble::SignIn, is_change);
         }
         let to = match is_change {
-            // A form cannot be sent again after signing in. So they hear that nothing was done, and come back to its page.
+            // A form cannot be replayed after sign-in. So report that nothing changed, and return to the form's page.
             true => url("/sign-in", &[("to", &page_before(headers)), ("undone", "1")]),
             false => url("/sign-in", &[("to", wanted)]),
         };
         go(&to, Some(self.door.end()))
     }
 
-    /// The address of a browser.
+    /// The client's IP address.
     fn place_of(&self, Peer(from): Peer, headers: &HeaderMap) -> IpAddr {
-        // The proxy writes last, at the end of a line or in one of its own. What stands before that is told by the browser, and may be anything.
+        // Trust only the last entry, which the proxy appends to the header or adds as a new line. The client controls all earlier ones.
         let told = headers.get_all("x-forwarded-for").iter().next_back();
         let told = told.and_then(|told| told.to_str().ok()?.rsplit(',').next()?.trim().parse::<IpAddr>().ok());
         let told = told.filter(|_| self.door.is_behind_proxy());
@@ -363,20 +360,20 @@ impl Console {
     }
 }
 
-/// Keeps the time zone in which somebody reads, and shows them the same page again.
+/// Stores the user's time zone in a cookie, and redirects back.
 fn view(headers: &HeaderMap, fields: &Fields) -> Response {
     let to = page_before(headers);
     let zone = fields.get("zone");
     let is_plain = zone
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"/_+-".contains(&byte));
-    // Without a name, the script of the page looks which zone the browser is in.
+    // If the zone is empty, the page's script detects the browser's zone.
     let cookie = is_plain.then(|| format!("zone={zone}; Path=/; SameSite=Lax; Max-Age=31536000"));
     go(sign_in::inside(&to), cookie)
 }
 
 fn file(name: &str, kind: &'static str, body: Body) -> Response {
-    // RFC 8187: whatever the name has, it ends no header.
+    // RFC 8187 encoding, so that no file name can inject a header.
     let encode = |byte: u8| match byte {
         byte if byte.is_ascii_alphanumeric() || b".-_".contains(&byte) => char::from(byte).to_string(),
         byte => format!("%{byte:02X}"),

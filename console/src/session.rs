@@ -1,7 +1,7 @@
-//! Who is signed in.
+//! Authentication and sessions.
 //!
-//! On one machine, a link with a random key lets its user in, and the console has their token. A team signs in with API tokens: the cluster makes a session of each, and the
-//! cookie is its token. So the console keeps nothing, and a session ends everywhere at once.
+//! A local console prints a link with a random key, and calls the cluster with its owner's token. A team console exchanges each user's API token
+//! for a session token, and stores that in a cookie. So the console is stateless, and a session ends on all consoles at once.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -13,44 +13,41 @@ use tresor_vocabulary::ids::{TokenId, hex, random_bytes};
 
 use crate::login_throttle::Tries;
 
-/// How long a session lasts, seconds. The cluster ends it then, too.
+/// Session lifetime in seconds. The cluster enforces the same.
 const SESSION: u64 = 12 * 60 * 60;
 
-/// Who may come in.
+/// The authentication mode: one local user, or a team.
 pub struct Door(For);
 
 enum For {
-    /// The user of this machine.
     Local {
-        /// In the printed link, and then in the cookie.
+        /// The secret in the printed link, and then in the cookie.
         key: String,
-        /// With which their calls are made. None: the connection says who they are.
+        /// The token for calls to the cluster. None if the connection itself identifies the user.
         token: Option<ApiToken>,
     },
-    /// Everybody with a token of the cluster.
     Team {
-        /// A proxy has the certificate. It says where browsers are.
+        /// A reverse proxy terminates TLS, and forwards client addresses.
         behind_proxy: bool,
         tries: Tries,
     },
 }
 
-/// What a request shows.
+/// The result of authentication.
 pub(crate) enum Came {
-    /// With a session, or without a token where none is needed.
+    /// Authenticated, with a token if calls need one.
     In(Option<ApiToken>),
-    /// Nobody is signed in.
     Nobody,
 }
 
 impl Door {
-    /// A door for the user of this machine. Their calls are made with this token; none: the connection says who they are.
+    /// Admits the local user. Calls use `token`; without one, the connection itself identifies the user.
     pub fn local(token: Option<ApiToken>) -> Self {
         let key = hex(&random_bytes::<16>());
         Self(For::Local { key, token })
     }
 
-    /// A door for everybody with a token of the cluster. `behind_proxy`: a proxy has the certificate, and says where browsers are.
+    /// Admits every holder of an API token. `behind_proxy`: a reverse proxy terminates TLS, and forwards client addresses.
     pub fn team(behind_proxy: bool) -> Self {
         Self(For::Team {
             behind_proxy,
@@ -62,7 +59,7 @@ impl Door {
         matches!(self.0, For::Team { behind_proxy: true, .. })
     }
 
-    /// Whether the cluster may be asked with this token, for somebody at this address: who guesses has to wait.
+    /// Whether the sign-in throttle lets this client try this token.
     pub(crate) fn may_ask(&self, address: IpAddr, token: Option<TokenId>) -> bool {
         match (&self.0, token) {
             (For::Team { tries, .. }, Some(token)) => tries.may(address, token, Instant::now()),
@@ -70,14 +67,14 @@ impl Door {
         }
     }
 
-    /// The cluster knows the token, or it does not.
+    /// Tells the sign-in throttle whether the cluster accepted the token.
     pub(crate) fn heard(&self, address: IpAddr, token: Option<TokenId>, is_right: bool) {
         if let (For::Team { tries, .. }, Some(token)) = (&self.0, token) {
             tries.heard(address, token, is_right, Instant::now());
         }
     }
 
-    /// The link to the console at `host:port`. It lets the user of this machine in.
+    /// The URL of the console at `host:port`. For a local console, it includes the key.
     pub fn link(&self, at: &str) -> String {
         match &self.0 {
             For::Local { key, .. } => format!("http://{at}/?key={key}"),
@@ -92,12 +89,12 @@ impl Door {
     fn cookie(&self) -> &'static str {
         match &self.0 {
             For::Local { .. } => "tresor",
-            // A browser takes a cookie of this name only over TLS, for this host alone.
+            // Browsers accept a `__Host-` cookie only over TLS, and only for this host.
             For::Team { .. } => "__Host-tresor",
         }
     }
 
-    /// Who asks, by their cookie.
+    /// Authenticates a browser by its cookie.
     pub(crate) fn who(&self, headers: &HeaderMap) -> Came {
         let Some(shown) = cookie(headers, self.cookie()) else {
             return Came::Nobody;
@@ -109,17 +106,17 @@ impl Door {
         }
     }
 
-    /// Who asks, by what a program shows in place of a cookie.
+    /// Authenticates an API client by its bearer token.
     pub(crate) fn program(&self, shown: &str) -> Came {
         match &self.0 {
             For::Local { key, token } if is_same(key, shown) => Came::In(token.clone()),
-            // ◆ The node of a home looks at no token: whoever comes through here is its user. So only the key of the link proves who asks.
+            // ◆ A standalone node checks no tokens, and treats every caller as its owner. So only the link's key may authenticate here.
             For::Local { token: None, .. } => Came::Nobody,
             For::Local { .. } | For::Team { .. } => shown.parse().map_or(Came::Nobody, |token| Came::In(Some(token))),
         }
     }
 
-    /// The cookie of whoever shows the key of the link.
+    /// The `Set-Cookie` value for a user who presents the link's key.
     pub(crate) fn enter(&self, shown: &str) -> Option<String> {
         match &self.0 {
             For::Local { key, .. } if is_same(key, shown) => {
@@ -129,7 +126,7 @@ impl Door {
         }
     }
 
-    /// The cookie of a new session.
+    /// The `Set-Cookie` value for a new session.
     pub(crate) fn begin(&self, session: &str) -> String {
         format!(
             "{}={session}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={SESSION}",
@@ -137,7 +134,7 @@ impl Door {
         )
     }
 
-    /// Takes the cookie away.
+    /// The `Set-Cookie` value that clears the cookie.
     pub(crate) fn end(&self) -> String {
         let secure = if self.is_local() { "" } else { " Secure;" };
         format!("{}=; Path=/;{secure} HttpOnly; SameSite=Lax; Max-Age=0", self.cookie())
@@ -148,7 +145,6 @@ fn is_same(one: &str, other: &str) -> bool {
     verify_slices_are_equal(one.as_bytes(), other.as_bytes()).is_ok()
 }
 
-/// A cookie of a request.
 pub(crate) fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     let lines = headers
         .get_all(header::COOKIE)

@@ -1,4 +1,4 @@
-//! Reads files of a point: from the worker that has opened it, or in the process of a home.
+//! The client for file-level restore. It reads from the worker that has opened the point, or in-process in standalone mode.
 
 use std::time::Duration;
 
@@ -16,28 +16,26 @@ use tresor_vocabulary::ids::random_bytes;
 use crate::api::Api;
 use crate::reply::Trouble;
 
-/// How long a page waits for a point that is being opened, before it says so.
+/// How long a request waits for a point to open before it shows a progress page.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Files that are looked at for one page.
+/// Most files that one request reads.
 const FILES_MAX: usize = 50_000;
-/// How long a page searches.
+/// Timeout for a listing or search.
 const SEARCH: Duration = Duration::from_secs(8);
 
-/// The files of one point.
 pub(crate) struct Shelf {
     client: FilesClient<Channel>,
     access: v1::FilesAccess,
-    /// The job that opens the point. None: no job does.
+    /// The job that opens the point; none for in-process access.
     pub(crate) job: Option<v1::Job>,
 }
 
-/// Files that were found, and whether there may be more.
 pub(crate) struct Found {
     pub(crate) files: Vec<v1::FileFound>,
     pub(crate) is_all: bool,
 }
 
-/// Connects to the worker that has the point. It proves who it is by its certificate, and we by the ticket.
+/// Connects to the worker that has the point. The worker authenticates with its certificate, and the console with the ticket.
 fn connect(opened: &v1::FilesOpened) -> Option<Channel> {
     let worker = PeerName {
         cluster: opened.cluster.as_ref().try_into().ok()?,
@@ -49,7 +47,7 @@ fn connect(opened: &v1::FilesOpened) -> Option<Channel> {
 }
 
 impl Api {
-    /// Has a point opened, or finds it open.
+    /// Opens a point, or reuses it if it is already open.
     pub(crate) async fn shelf(&self, point: &str) -> Result<Shelf, Trouble> {
         if let Some(opened) = self.files_here(point).await {
             let (channel, access) = opened?;
@@ -80,7 +78,7 @@ impl Api {
     }
 }
 
-/// What a worker says if it does not have the point open yet.
+/// Whether the error means that the worker has not opened the point yet.
 fn is_soon(status: &Status) -> bool {
     ErrorInfo::of(status).is_some_and(|info| info.field == "job")
 }
@@ -97,7 +95,7 @@ async fn taken(answer: Result<Response<Streaming<v1::FilesFound>>, Status>) -> R
         Ok::<_, Status>(true)
     };
     let is_all = match timeout(SEARCH, taking).await {
-        // What could be read is of use.
+        // Keep a partial listing.
         Ok(Err(_)) if !files.is_empty() => false,
         Ok(taken) => taken?,
         Err(_) => false,
@@ -106,10 +104,10 @@ async fn taken(answer: Result<Response<Streaming<v1::FilesFound>>, Status>) -> R
 }
 
 impl Shelf {
-    /// What is on the disks of the point; none as long as it is being opened.
+    /// The point's volumes; none while it is still being opened.
     pub(crate) async fn volumes(&self) -> Result<Option<v1::VolumesFound>, Trouble> {
         let (mut client, access) = (self.client.clone(), self.access.clone());
-        // Whoever asks first waits for the point. It would have to be opened again if that call ended, so the call goes on without this page.
+        // The first call waits for the point to open, and cancelling it would restart that. So the call outlives this request.
         let asking = tokio::spawn(async move { client.volumes(access).await });
         match timeout(PATIENCE, asking).await {
             Err(_) => Ok(None),
@@ -125,18 +123,18 @@ impl Shelf {
             path: Bytes::copy_from_slice(path),
             volume: volume.to_owned(),
             room: false,
-            // Browsers throw away what ends with an error.
+            // Browsers discard a download that ends with an error, so report missing files inside the archive.
             note: true,
         }
     }
 
-    /// What is in a folder. `volume`: empty for the machine as it is.
+    /// Lists a directory. An empty `volume` means the guest's own file system tree.
     pub(crate) async fn list(&self, volume: &str, path: &[u8]) -> Result<Found, Trouble> {
         let request = self.request(volume, path);
         taken(self.client.clone().list(request).await).await
     }
 
-    /// Whatever has this in its name.
+    /// Finds files whose name contains `text`.
     pub(crate) async fn find(&self, text: &str) -> Result<Found, Trouble> {
         let request = v1::FindFilesRequest {
             access: Some(self.access.clone()),
@@ -145,7 +143,7 @@ impl Shelf {
         taken(self.client.clone().find(request).await).await
     }
 
-    /// The contents of a file, or an archive of a folder. An error at its beginning is told, and a later one breaks the download off.
+    /// Streams a file, or a directory as an archive. An error at the start is returned, and a later one aborts the download.
     pub(crate) async fn get(
         &self,
         volume: &str,

@@ -1,4 +1,4 @@
-//! Accepts browsers: over TLS with a certificate that they trust, or without on this machine.
+//! The listener, with optional TLS and certificate reloading.
 
 use std::fs;
 use std::io;
@@ -22,14 +22,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-/// Handshakes at once. Others wait at the system.
+/// Concurrent handshakes. Further connections wait in the kernel's backlog.
 const HANDSHAKES_MAX: usize = 64;
-/// How long a handshake may take.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How often the files are looked at: a renewed certificate counts without a restart.
+/// How often the certificate files are reloaded, so that a renewal needs no restart.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// The certificate of the console, in two files.
+/// The console's TLS certificate chain and key, reloaded periodically from their files.
 #[derive(Debug)]
 pub struct Certificate {
     chain: PathBuf,
@@ -53,10 +52,7 @@ fn read(chain: &Path, key: &Path) -> io::Result<CertifiedKey> {
 }
 
 impl Certificate {
-    /// Reads a chain and its key, both PEM.
-    ///
-    /// # Errors
-    /// When a file cannot be read, or they do not belong together.
+    /// Reads a PEM chain and its key. Fails if a file is unreadable, or the key does not match.
     pub fn open(chain: PathBuf, key: PathBuf) -> io::Result<Self> {
         let certified = read(&chain, &key)?;
         Ok(Self {
@@ -69,7 +65,7 @@ impl Certificate {
 
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // The pair is replaced as a whole.
+        // Ignoring poison is safe, because the pair is replaced as a whole.
         let mut known = self.read.lock().unwrap_or_else(PoisonError::into_inner);
         if known.0.elapsed() > LOOK {
             known.0 = Instant::now();
@@ -84,14 +80,13 @@ impl ResolvesServerCert for Certificate {
     }
 }
 
-/// With TLS, or without.
+/// A plain or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send {}
 impl<S: AsyncRead + AsyncWrite + Send> Stream for S {}
 
-/// A browser that has come in, and where it is.
+/// An accepted connection and its peer address.
 type Come = (Pin<Box<dyn Stream>>, SocketAddr);
 
-/// Connections of browsers.
 pub(crate) struct Browsers {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
@@ -122,7 +117,7 @@ impl Browsers {
 async fn greet(tls: Option<TlsAcceptor>, stream: TcpStream, from: SocketAddr) -> Option<Come> {
     let stream: Pin<Box<dyn Stream>> = match tls {
         None => Box::pin(stream),
-        // Scanners and old browsers fail here. That is nobody's trouble.
+        // Scanners and old browsers fail here, which is not worth logging.
         Some(tls) => Box::pin(timeout(HANDSHAKE, tls.accept(stream)).await.ok()?.ok()?),
     };
     Some((stream, from))
@@ -141,7 +136,7 @@ impl Listener for Browsers {
                         return greeted;
                     }
                 }
-                // axum's own listener waits and tries again if the system cannot accept.
+                // axum's listener backs off and retries when `accept` fails.
                 (stream, from) = Listener::accept(&mut self.listener), if has_room => {
                     self.handshakes.spawn(greet(self.tls.clone(), stream, from));
                 }
@@ -154,7 +149,6 @@ impl Listener for Browsers {
     }
 }
 
-/// Where a browser is.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Peer(pub(crate) SocketAddr);
 

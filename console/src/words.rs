@@ -1,9 +1,9 @@
-//! Words, shapes and colours that mean the same on every page, and addresses. Pure.
+//! Labels, icons, colours and URL building that all pages share. Pure.
 
 use tresor_vocabulary::human;
 use url::form_urlencoded::Serializer;
 
-/// How an item stands.
+/// An item's protection state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Ok,
@@ -16,7 +16,7 @@ pub(crate) enum Standing {
 }
 
 impl Standing {
-    /// All of them, those that need somebody first.
+    /// All states, worst first.
     pub(crate) const ALL: [Self; 7] = [
         Self::Damaged,
         Self::Failing,
@@ -27,7 +27,7 @@ impl Standing {
         Self::Unprotected,
     ];
 
-    /// Of a word of the wire (`Item.state`). A word of a later version needs a look, too.
+    /// Parses `Item.state`. An unknown state from a later version counts as failing.
     pub(crate) fn of(word: &str) -> Self {
         let known = Self::ALL.into_iter().find(|standing| standing.word() == word);
         known.unwrap_or(Self::Failing)
@@ -45,7 +45,7 @@ impl Standing {
         }
     }
 
-    /// Its shape, which is told apart without colours.
+    /// The icon, whose shape is distinct without colour.
     pub(crate) fn icon(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -56,7 +56,7 @@ impl Standing {
         }
     }
 
-    /// A class of the style sheet.
+    /// The CSS class.
     pub(crate) fn tone(self) -> &'static str {
         match self {
             Self::Ok => "good",
@@ -66,13 +66,12 @@ impl Standing {
         }
     }
 
-    /// Whether its newest point is as new as it should be.
     pub(crate) fn is_safe(self) -> bool {
         !matches!(self, Self::Damaged | Self::Late | Self::Failing | Self::Never)
     }
 }
 
-/// An address of the console. Whatever names something is in the query: a name may be `..`, or have slashes.
+/// Builds a console URL. Names go into the query, because a name may be `..` or contain slashes.
 pub(crate) fn url(path: &str, fields: &[(&str, &str)]) -> String {
     let fields = fields.iter().filter(|(_, value)| !value.is_empty());
     let query = Serializer::new(String::new()).extend_pairs(fields).finish();

@@ -1,15 +1,15 @@
-//! The last days of an item.
+//! An item's backup history, one mark per day.
 
 use std::fmt::Write as _;
 
-/// Between two days, in units of the drawing.
+/// Distance between days, in SVG units.
 const STEP: usize = 7;
 
 /// Draws `Item.days`. Tall and green: a point. Short and red: a backup failed. A dot: nothing was due.
 pub(crate) fn days(days: &str) -> String {
     let all = days.len();
     let made = days.matches('1').count();
-    // One path for each colour: a page has fifty of these.
+    // One path per colour keeps the HTML small: a page has fifty of these charts.
     let shapes = [
         ("f-good", Some('1'), "2h5v14h-5z"),
         ("f-bad", Some('0'), "11h5v5h-5z"),

@@ -1,6 +1,4 @@
-//! Charts of pages, as SVG. Pure: each takes numbers, and returns a text.
-//!
-//! Each says in words what it shows, for whoever does not see it. Colours are classes of the style sheet.
+//! The pages' SVG charts. Pure. Each has a text label for screen readers, and takes its colours from CSS classes.
 
 mod days;
 mod nights;

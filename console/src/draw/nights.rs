@@ -7,17 +7,16 @@ use tresor_proto::v1::Night;
 
 use crate::words::count;
 
-/// Between two nights, in units of the drawing.
+/// Distance between nights, in SVG units.
 const STEP: usize = 23;
-/// Nights for which there is room. The newest is on the right.
+/// Nights that fit. The newest is on the right.
 const ROOM: usize = 30;
-/// Where bars stand.
+/// The baseline of the bars.
 const FOOT: f64 = 76.0;
 const HIGHEST: f64 = 54.0;
-/// A night without any has a pale foot.
+/// Minimum bar height, so that a night without failures is visible.
 const LOWEST: f64 = 3.0;
 
-/// Draws the nights that are known, to scale, with their numbers.
 pub(crate) fn nights(nights: &[Night]) -> String {
     let most = nights.iter().map(|night| night.failed).max().unwrap_or(0).max(1);
     let failed: u64 = nights.iter().map(|night| night.failed).sum();
@@ -33,7 +32,7 @@ pub(crate) fn nights(nights: &[Night]) -> String {
         let middle = x + 10;
         let tall = (HIGHEST * night.failed as f64 / most as f64).max(LOWEST);
         let tone = if night.failed > 0 { "bad" } else { "good" };
-        // A day that is none has no name.
+        // An unparsable date gets no label.
         let day = night.day.parse::<Date>().ok();
         let named = |form: &str| day.map(|day| day.strftime(form).to_string()).unwrap_or_default();
         let _ = write!(
@@ -53,7 +52,7 @@ pub(crate) fn nights(nights: &[Night]) -> String {
             );
         }
         text.push_str("</g>");
-        // The newest has its name, and each a week before another.
+        // Label the newest night, and every seventh before it.
         if (nights.len() - 1 - at).is_multiple_of(7) {
             let middle = middle.min(width - 24);
             let _ = write!(

@@ -1,15 +1,15 @@
-//! One bar for all items.
+//! A stacked bar of all items by state.
 
 use std::fmt::Write as _;
 
 use crate::words::{Standing, count};
 
-/// What is there is seen, however little it is. Percent.
+/// Minimum width of a segment, in percent, so that a single item is visible.
 const LEAST: f64 = 0.9;
-/// Between two parts, percent.
+/// Gap between segments, in percent.
 const GAP: f64 = 0.2;
 
-/// Draws how many items stand how. Each number is above zero.
+/// Draws the item count of each state. Each count is above zero.
 pub(crate) fn share(states: &[(Standing, u64)]) -> String {
     let all: u64 = states.iter().map(|(_, number)| number).sum();
     if all == 0 {
@@ -17,7 +17,7 @@ pub(crate) fn share(states: &[(Standing, u64)]) -> String {
     }
     let width = |number: u64| (100.0 * number as f64 / all as f64).max(LEAST);
     let mut widths: Vec<f64> = states.iter().map(|(_, number)| width(*number)).collect();
-    // The widest part gives what the others have more than their share.
+    // The widest segment shrinks to make up for minimum widths and gaps.
     let gaps = GAP * (states.len() - 1) as f64;
     let excess = widths.iter().sum::<f64>() + gaps - 100.0;
     if let Some(widest) = widths.iter_mut().max_by(|a, b| a.total_cmp(b)) {

@@ -1,6 +1,6 @@
-//! The recovery points of an item on one line of time.
+//! The timeline of an item's recovery points.
 //!
-//! Time runs to the right and gets finer: a year, eight weeks, two weeks, two days. Each part is true to scale, so a gap is seen at once.
+//! The scale gets finer to the right: a year, eight weeks, two weeks, two days. Each section is linear, so gaps are easy to see.
 
 use std::fmt::Write as _;
 
@@ -9,11 +9,9 @@ use jiff::{SignedDuration, Timestamp};
 use crate::escape;
 use crate::words::many;
 
-/// A point on the line.
 #[derive(Debug, Clone)]
 pub(crate) struct Dot {
     pub(crate) time: Timestamp,
-    /// What it is, for people.
     pub(crate) label: String,
     pub(crate) url: String,
     pub(crate) is_held: bool,
@@ -21,26 +19,25 @@ pub(crate) struct Dot {
 }
 
 const WIDTH: f64 = 1280.0;
-/// Where the line is.
 const Y: f64 = 44.0;
 const NOW: f64 = 1268.0;
-/// Names of parts, how many days before now they begin, and where they are.
+/// The sections: label, start in days before now, left x and right x.
 const PARTS: [(&str, i64, f64, f64); 4] = [
     ("last 2 days", 2, 800.0, NOW),
     ("2 weeks", 14, 500.0, 786.0),
     ("8 weeks", 56, 250.0, 486.0),
     ("a year", 365, 12.0, 236.0),
 ];
-/// Two points that are nearer cannot be told apart. Then the newer one is drawn.
+/// Minimum distance between points. Of two closer ones, only the newer is drawn.
 const APART: f64 = 9.0;
-/// As wide as `now`.
+/// Width of the label `now`.
 const WORD: f64 = 32.0;
 
-/// The line's parts, the newest first: `start`, `end`, and where they are.
+/// The sections, newest first: start time, end time, left x and right x.
 struct Scale(Vec<(i64, i64, f64, f64)>);
 
 impl Scale {
-    /// The oldest part reaches to `oldest`, if that is longer ago.
+    /// Extends the oldest section to `oldest` if needed.
     fn new(now: Timestamp, oldest: Timestamp) -> Self {
         let mut end = now.as_second();
         let part = |(_, days, left, right): &(&str, i64, f64, f64)| {
@@ -66,8 +63,8 @@ impl Scale {
     }
 }
 
-/// Draws the points of an item, the newest first. `misses`: when a backup failed, and why. `newest`: when the newest point was made, for people.
-/// `is_safe`: whether that is new enough.
+/// Draws an item's points, given newest first. `misses` are the times and errors of failed backups.
+/// `newest` is the newest point's formatted time, and `is_safe` says whether that point is recent enough.
 pub(crate) fn timeline(
     dots: &[Dot],
     misses: &[(Timestamp, String)],

@@ -1,6 +1,4 @@
-//! The audit trail: who did what, and whether it is whole.
-//!
-//! Whoever looks stands in the trail, too. So this page does not look again by itself.
+//! The audit trail, and whether its hash chain is intact. Reading the trail is audited too, so this page does not auto-refresh.
 
 use askama::Template;
 use futures::try_join;
@@ -27,7 +25,7 @@ struct Entry {
 #[template(path = "audit.html")]
 struct Page {
     frame: Frame,
-    /// Why the trail is broken; empty: it is whole.
+    /// Why the hash chain is broken; empty if it is intact.
     broken: String,
     first: String,
     last: String,

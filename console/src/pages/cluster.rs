@@ -1,4 +1,4 @@
-//! The machines of the cluster: who answers, who does what, and what they may do at a time.
+//! The cluster page: coordinators, workers and limits.
 
 use askama::Template;
 use futures::try_join;
@@ -12,7 +12,7 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{many, url};
 
-/// A clock that differs by more from the leader's is told, milliseconds.
+/// Clock skew against the leader above which the page warns.
 const CLOCK_MS: i64 = 60_000;
 
 struct Coordinator {
@@ -30,11 +30,10 @@ pub(super) struct Worker {
     pub(super) jobs: String,
     pub(super) items: Option<String>,
     pub(super) version: String,
-    /// What is odd about it.
+    /// A warning about clock skew; may be empty.
     pub(super) why: String,
 }
 
-/// A limit: of what, and what it comes to now.
 struct Limit {
     of: String,
     rates: String,
@@ -46,7 +45,7 @@ struct Limit {
 struct Page {
     frame: Frame,
     coordinators: Vec<Coordinator>,
-    /// How many of them may be lost.
+    /// How many coordinators may fail, as a sentence.
     spare: String,
     workers: Vec<Worker>,
     back: String,
@@ -55,7 +54,7 @@ struct Page {
     join_why: Option<String>,
 }
 
-/// A new machine, and what to type there.
+/// A join token, and the command that uses it.
 #[derive(Template)]
 #[template(path = "join.html")]
 struct Join {
@@ -87,7 +86,7 @@ fn coordinator(row: v1::Coordinator) -> Coordinator {
     }
 }
 
-/// How many coordinators may be lost before the cluster stops.
+/// How many coordinators may fail before the cluster loses its quorum.
 fn spare(coordinators: &[v1::Coordinator]) -> String {
     let voters = coordinators.iter().filter(|row| row.role == "voter");
     let (all, there) = (voters.clone().count(), voters.filter(|row| row.reachable).count());
@@ -114,7 +113,7 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
             true => String::from("index only"),
             false => format!("{} of {}", row.running, row.permits),
         },
-        // What a silent one reaches is not known.
+        // The items that an offline worker reaches are unknown.
         items: row
             .items
             .filter(|_| row.state != "silent")
@@ -178,7 +177,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// Makes a token with which one machine joins. Sent again, the form shows the same one.
+/// Creates a single-use join token. Resubmitting the form shows the same token.
 pub(crate) async fn join(ask: Ask) -> Result<Reply, Trouble> {
     let request = v1::CreateJoinTokenRequest {
         idempotency_key: ask.key()?,

@@ -1,6 +1,4 @@
-//! Makes other stores of a vault those that backups write to: because the first one is lost, or because the vault moves.
-//!
-//! The page says what the other stores lack, and nothing changes before somebody presses the button.
+//! Failover: directs a vault's backups to other stores, after a loss or for a migration. The page first previews the missing points.
 
 use askama::Template;
 use tresor_proto::v1;
@@ -13,10 +11,10 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{many, url};
 
-/// Points that are named.
+/// Missing points that the page lists.
 const NAMED: usize = 8;
 
-/// Stores that take the place of the others: one, or all of a region.
+/// A failover target: one store, or all stores of a region.
 struct Choice {
     value: String,
     urls: String,
@@ -25,9 +23,8 @@ struct Choice {
     is_on: bool,
 }
 
-/// What would happen.
 struct Plan {
-    /// Points that the chosen stores lack; empty: they have all.
+    /// How many points the target lacks; empty if none.
     lacks: String,
     named: Vec<String>,
     command: String,
@@ -40,14 +37,14 @@ struct Page {
     name: String,
     vault_url: String,
     choices: Vec<Choice>,
-    /// Nobody waits until the stores have everything.
+    /// Fail over without waiting for replication.
     is_now: bool,
-    /// None: no store can take over, or `refused` says why this one cannot.
+    /// None if there is no target, or if the cluster refuses the chosen one. Then `refused` says why.
     plan: Option<Plan>,
     refused: String,
 }
 
-/// Whether a store can get what is new.
+/// Whether a store can receive new backups.
 fn takes(store: &v1::Store) -> bool {
     store.away_since.is_empty()
         && !matches!(
@@ -56,7 +53,7 @@ fn takes(store: &v1::Store) -> bool {
         )
 }
 
-/// Each store but the main one. Those of another region go together, as it is when a region is lost.
+/// The targets: each store but the main one. Stores of another region form one target, as needed when a region is lost.
 fn choices(vault: &v1::Vault, chosen: &str) -> Vec<Choice> {
     let mut choices: Vec<Choice> = Vec::new();
     let others = vault

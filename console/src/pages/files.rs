@@ -1,4 +1,4 @@
-//! Files of a recovery point: looks into folders, searches, and hands files to the browser.
+//! File-level restore: browse, search and download the files of a recovery point.
 
 use askama::Template;
 use axum::body::Body;
@@ -13,21 +13,19 @@ use crate::reply::{Reply, Trouble, page};
 use crate::shelf::Found;
 use crate::words::{count, url};
 
-/// Rows of a page.
 const ROWS: usize = 200;
 
-/// A file, or a folder on the way to one.
 #[derive(Debug, PartialEq, Eq)]
 struct Row {
     name: String,
-    /// Where a click leads; empty: nowhere.
+    /// The link's URL; empty if there is no link.
     to: String,
-    /// Of a folder: it as an archive.
+    /// For a directory, the URL of its tar archive.
     archive: String,
     icon: &'static str,
     size: String,
     modified: String,
-    /// Where a link leads, or what else it is.
+    /// A symlink's target, or the type of a special file.
     about: String,
 }
 
@@ -37,21 +35,20 @@ struct Page {
     frame: Frame,
     item: String,
     item_url: String,
-    /// When the point was made.
     time: String,
     point: String,
     volume: String,
-    /// What was searched.
+    /// The search text.
     text: String,
-    /// Why nothing can be seen yet; empty: it can.
+    /// Progress text while the point is being opened; empty once it is open.
     waits: String,
-    /// The folders above, the outermost first.
+    /// Breadcrumbs, outermost first.
     above: Vec<(String, String)>,
-    /// All of this folder as an archive.
+    /// The URL of this directory's tar archive.
     archive: String,
     volumes: Vec<Volume>,
     rows: Vec<Row>,
-    /// What the person should know of the list.
+    /// A warning about the listing.
     note: String,
     range: String,
     back: String,
@@ -64,7 +61,7 @@ struct Volume {
     about: String,
 }
 
-/// The address of a place in a point.
+/// The URL for a path in a point.
 fn place(path: &str, point: &str, volume: &str, at: &[u8]) -> String {
     url(path, &[("point", point), ("volume", volume), ("path", &escaped(at))])
 }
@@ -78,7 +75,7 @@ fn last_name(path: &[u8]) -> &[u8] {
     path.rsplit(|byte| *byte == b'/').next().unwrap_or_default()
 }
 
-/// The folders on the way to a path, the outermost first.
+/// The breadcrumbs of a path, outermost first.
 fn above(point: &str, volume: &str, path: &[u8]) -> Vec<(String, String)> {
     let root = if volume.is_empty() { "The machine" } else { volume };
     let mut above = vec![(root.to_owned(), place("/files", point, volume, b"/"))];
@@ -90,7 +87,7 @@ fn above(point: &str, volume: &str, path: &[u8]) -> Vec<(String, String)> {
     above
 }
 
-/// `by_name`: of a folder, so its path is known; else the whole path is shown.
+/// `by_name`: show only the file's name, as in a directory listing, instead of the full path.
 fn row(frame: &Frame, point: &str, volume: &str, file: &v1::FileFound, by_name: bool) -> Row {
     let name = if by_name { last_name(&file.path) } else { &file.path };
     let (is_folder, is_file) = (file.kind == "folder", file.kind == "file");
@@ -119,7 +116,7 @@ fn row(frame: &Frame, point: &str, volume: &str, file: &v1::FileFound, by_name: 
     }
 }
 
-/// Folders first, then by name.
+/// Directories first, then by name.
 fn sort(files: &mut [v1::FileFound]) {
     files.sort_by(|one, other| {
         let key = |file: &v1::FileFound| file.kind != "folder";
@@ -149,7 +146,7 @@ fn volumes(point: &str, found: &v1::VolumesFound) -> Vec<Volume> {
     found.volumes.iter().map(volume).collect()
 }
 
-/// Why a job that opens a point has not done so yet, and whether it ever will.
+/// The progress of the job that opens a point, or its error if it failed.
 fn progress(job: Option<&v1::Job>) -> Result<String, Trouble> {
     let Some(job) = job else {
         return Ok(String::from(
@@ -174,7 +171,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let fields = &ask.fields;
     let (id, volume, text) = (fields.get("point"), fields.get("volume"), fields.get("q").trim());
     let point = ask.api.get_point(v1::GetPointRequest { name: id.to_owned() }).await?;
-    // A job that failed is not begun again by a page that only looks again.
+    // Auto-refresh must not restart a failed job.
     let ended = match fields.number("job") {
         Some(job) => Some(ask.api.get_job(v1::GetJobRequest { id: job }).await?),
         None => None,
@@ -276,12 +273,12 @@ async fn hand_over(ask: Ask, as_archive: bool) -> Result<Reply, Trouble> {
     })
 }
 
-/// A file as it is.
+/// Downloads a file.
 pub(crate) async fn get(ask: Ask) -> Result<Reply, Trouble> {
     hand_over(ask, false).await
 }
 
-/// A folder with all that is in it.
+/// Downloads a directory as a tar archive.
 pub(crate) async fn archive(ask: Ask) -> Result<Reply, Trouble> {
     hand_over(ask, true).await
 }

@@ -1,4 +1,4 @@
-//! Finds anything by its name or number. `restore NAME` leads to the page that restores it.
+//! Global search by name or id. `restore NAME` leads to the item's restore page.
 
 use askama::Template;
 use futures::try_join;
@@ -13,17 +13,16 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{Standing, url};
 
-/// Things of each kind that are shown.
+/// Results of each kind.
 const SHOWN: u32 = 20;
-/// Workers that are looked through.
+/// Workers that the search covers.
 const WORKERS: u32 = 1000;
-/// Digits with which the id of a point begins, at least.
+/// Shortest prefix of a point id.
 const DIGITS: usize = 8;
 
 struct Found {
     name: String,
     url: String,
-    /// What it is.
     about: String,
     standing: Option<Standing>,
 }
@@ -35,7 +34,7 @@ struct Page {
     found: Vec<Found>,
 }
 
-/// A job or a point, if the text is what tells it from others.
+/// The job or point with this id.
 async fn by_id(ask: &Ask, text: &str) -> Vec<Found> {
     let mut found = Vec::new();
     if let Ok(id) = text.parse::<u64>()

@@ -1,4 +1,4 @@
-//! One item: whether it is safe, all its recovery points on one line of time, and what happens to it.
+//! The page of one item: its state, timeline of recovery points, jobs and policy.
 
 use askama::Template;
 use futures::try_join;
@@ -17,19 +17,18 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{Standing, count, many, url};
 
-/// Most points that the line of time has, the newest ones.
+/// The timeline shows at most this many of the newest points.
 const POINTS: u32 = 1000;
 const JOBS: u32 = 5;
-/// Rows of the table of points.
 const ROWS: usize = 50;
 
-/// A recovery point that somebody looks at.
+/// The selected recovery point.
 struct Chosen {
     id: String,
     time: String,
     about: Vec<String>,
     is_held: bool,
-    /// It was removed, and can be brought back until then.
+    /// For a soft-deleted point, the deadline for undelete.
     undo_until: String,
     harmed: bool,
     restore_url: String,
@@ -58,12 +57,12 @@ struct Disk {
     place: String,
 }
 
-/// Why it is not safe, and what helps.
+/// Why the item is not safe.
 struct Alarm {
     icon: &'static str,
     title: &'static str,
     why: String,
-    /// What can be done now, and what that loses.
+    /// Which point can be restored, and the data loss.
     way_out: String,
 }
 
@@ -87,7 +86,7 @@ struct Page {
     points: String,
     line: String,
     chosen: Option<Chosen>,
-    /// The table of points, if somebody wants that.
+    /// The table of points, if requested.
     rows: Option<Vec<PointRow>>,
     range: String,
     back: String,
@@ -112,7 +111,6 @@ struct Page {
     change_why: Option<String>,
 }
 
-/// How consistent a point is, for people.
 fn consistency(point: &v1::Point) -> String {
     let words = match Consistency::of(&point.consistency) {
         Some(Consistency::Crash) => "As after a power cut.",
@@ -165,7 +163,7 @@ fn chosen(point: &v1::Point, is_newest: bool, clock: &Clock) -> Chosen {
     }
 }
 
-/// The address of an item with one of its points chosen.
+/// The URL of the item's page with this point selected.
 pub(super) fn point_url(point: &v1::Point) -> String {
     let item = url(
         "/item",
@@ -178,7 +176,7 @@ pub(super) fn point_url(point: &v1::Point) -> String {
     format!("{item}#points")
 }
 
-/// The points as they are drawn, and when backups failed.
+/// Draws the timeline of points and failed backups.
 fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask: &Ask) -> String {
     let clock = &ask.frame.clock;
     let dot = |point: &v1::Point| {
@@ -288,7 +286,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         ask.api.list_jobs(jobs)
     );
     let (item, points, jobs) = match found {
-        // Items of several vaults may have one name.
+        // Items in different vaults may share a name.
         Err(Trouble::Refused { .. }) if vault.is_empty() => return Ok(Reply::Go(url("/items", &[("q", name)]))),
         found => found?,
     };
@@ -396,7 +394,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// When the next backup is due; empty: nobody says that.
+/// When the next backup is due; empty if unknown.
 fn due(time: &str, ask: &Ask) -> String {
     let clock = &ask.frame.clock;
     match time.parse::<Timestamp>() {
@@ -418,7 +416,6 @@ fn job_row(job: &v1::Job, clock: &Clock) -> JobRow {
     }
 }
 
-/// What the cluster says of an item.
 async fn explained(ask: &Ask, id: &str) -> Result<Vec<String>, Trouble> {
     let request = v1::ExplainRequest {
         kind: String::from("item"),
@@ -427,20 +424,20 @@ async fn explained(ask: &Ask, id: &str) -> Result<Vec<String>, Trouble> {
     Ok(ask.api.explain(request).await?.because)
 }
 
-/// A policy in words. None: nothing happens by itself.
+/// Describes a policy in sentences. Empty if the item has none.
 async fn policy(ask: &Ask, name: &str) -> Result<Vec<String>, Trouble> {
     if name.is_empty() {
         return Ok(Vec::new());
     }
     let request = v1::GetPolicyRequest { name: name.to_owned() };
     match ask.api.get_policy(request).await {
-        // Somebody has just renamed it.
+        // The policy was just renamed.
         Err(Trouble::Missing(_)) => Ok(Vec::new()),
         policy => Ok(policy?.words),
     }
 }
 
-/// A point, also one that is older than those that are `known`.
+/// Returns `known`, or fetches a point that is older than the listed ones.
 async fn older(ask: &Ask, wanted: &str, known: Option<&v1::Point>) -> Result<Option<v1::Point>, Trouble> {
     if known.is_some() || wanted.is_empty() {
         return Ok(known.cloned());
@@ -454,7 +451,7 @@ async fn older(ask: &Ask, wanted: &str, known: Option<&v1::Point>) -> Result<Opt
     }
 }
 
-/// Ends the protection of an item. Its policy goes on saying how long its points stay.
+/// Unprotects an item. Its policy's retention still applies to its points.
 pub(crate) async fn unprotect(ask: Ask) -> Result<Reply, Trouble> {
     let request = v1::UnprotectItemRequest {
         idempotency_key: ask.key()?,
@@ -462,14 +459,14 @@ pub(crate) async fn unprotect(ask: Ask) -> Result<Reply, Trouble> {
         vault: String::new(),
     };
     let item = ask.api.unprotect_item(request).await?;
-    // One without points is forgotten.
+    // The cluster deletes an unprotected item that has no points.
     Ok(Reply::Go(match item.points {
         0 => String::from("/items"),
         _ => item_url(&item.spec.unwrap_or_default()),
     }))
 }
 
-/// Protects an item again, as it was.
+/// Protects an item again with its previous settings.
 pub(crate) async fn protect(ask: Ask) -> Result<Reply, Trouble> {
     let request = v1::GetItemRequest {
         name: ask.fields.get("item").to_owned(),

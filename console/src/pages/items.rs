@@ -1,4 +1,4 @@
-//! The items: found by words, state or policy, in any order, fifty at a time.
+//! The item list, with search, filters, sorting and paging.
 
 use askama::Template;
 use futures::try_join;
@@ -12,13 +12,12 @@ use crate::frame::{Frame, Section, not_safe};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{Standing, count, many, url};
 
-/// Rows of a page.
 const ROWS: u32 = 50;
-/// Policies that can be chosen from.
+/// Most policies in a selection list.
 pub(super) const POLICIES: u32 = 200;
-/// Characters of an error that a row shows. The item's page has all of it.
+/// Characters of an error that a row shows. The item's page shows all of it.
 const WHY_MAX: usize = 160;
-/// A state that stands for several.
+/// A filter value that covers all unsafe states.
 const NOT_SAFE: &str = "not safe";
 const ORDERS: [(&str, &str); 4] = [
     ("state", "those that are not safe first"),
@@ -27,7 +26,7 @@ const ORDERS: [(&str, &str); 4] = [
     ("size", "the largest first"),
 ];
 
-/// Which items the fields of an address are about.
+/// Parses the item filter from a request's fields.
 pub(super) fn wanted(fields: &Fields) -> v1::ListItemsRequest {
     v1::ListItemsRequest {
         text: fields.get("q").trim().to_owned(),
@@ -39,12 +38,11 @@ pub(super) fn wanted(fields: &Fields) -> v1::ListItemsRequest {
     }
 }
 
-/// The address that shows the items of a request.
 pub(super) fn url_of(request: &v1::ListItemsRequest) -> String {
     url("/items", &fields_of(request))
 }
 
-/// What [`wanted`] reads.
+/// The inverse of [`wanted`].
 pub(super) fn fields_of(request: &v1::ListItemsRequest) -> [(&'static str, &str); 5] {
     [
         ("q", &request.text),
@@ -55,7 +53,7 @@ pub(super) fn fields_of(request: &v1::ListItemsRequest) -> [(&'static str, &str)
     ]
 }
 
-/// How many items are in each state, without states that have none. What is well comes first, because there is most of it.
+/// Item counts by state, without empty states. `ok` comes first, because most items are in it.
 pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(Standing, u64)> {
     let all = [
         (Standing::Ok, counts.ok),
@@ -69,7 +67,7 @@ pub(super) fn by_state(counts: &v1::ItemCounts) -> Vec<(Standing, u64)> {
     all.into_iter().filter(|(_, number)| *number > 0).collect()
 }
 
-/// Where the disks of an item are; empty if nobody knows.
+/// The host that has an item's disks; empty if unknown.
 pub(super) fn host_of(item: &v1::Item) -> &str {
     let named = item.spec.as_ref().map_or("", |spec| spec.host.as_str());
     if item.machine_at.is_empty() {
@@ -83,7 +81,7 @@ pub(super) fn item_url(spec: &v1::ItemSpec) -> String {
     url("/item", &[("name", &spec.name), ("vault", &spec.vault)])
 }
 
-/// A choice that is a link.
+/// A filter link.
 struct Chip {
     icon: &'static str,
     tone: &'static str,
@@ -95,7 +93,7 @@ struct Chip {
 
 struct Heading {
     text: &'static str,
-    /// Sorts by it; empty: nothing does.
+    /// The URL that sorts by this column; empty if it is not sortable.
     url: String,
     is_on: bool,
     class: &'static str,
@@ -108,7 +106,7 @@ struct Row {
     why: String,
     standing: Standing,
     days: String,
-    /// How old its newest point is; empty: it has none.
+    /// The age of the newest point; empty if there is none.
     age: String,
     newest: String,
     size: String,
@@ -126,7 +124,7 @@ struct Page {
     order: String,
     host: String,
     vault: String,
-    /// The address without the host, and without the vault.
+    /// The URLs without the host filter, and without the vault filter.
     any_host: String,
     any_vault: String,
     chips: Vec<Chip>,
@@ -135,7 +133,7 @@ struct Page {
     headings: Vec<Heading>,
     rows: Vec<Row>,
     said: String,
-    /// How many were found, if that is more than a page has.
+    /// The number of matches, if they exceed this page.
     all: Option<String>,
     range: String,
     back: String,
@@ -222,7 +220,7 @@ fn row(item: &v1::Item, clock: &Clock) -> Row {
     }
 }
 
-/// What a list shows, in a sentence.
+/// Summarises the list: count and order.
 fn said(found: u64, order: &str) -> String {
     if found == 0 {
         return String::from("No item is like that.");

@@ -1,4 +1,4 @@
-//! One job: how far it is, why it waits, each attempt with its whole error, and what its workers logged.
+//! The page of one job: progress, why it waits, its attempts with full errors, and its log.
 
 use askama::Template;
 use futures::future::join_all;
@@ -16,7 +16,7 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{count, url};
 
-/// Most bytes of a log that a page has. What came last says why it ended.
+/// Most log bytes on a page. The page keeps the tail, which says why the job ended.
 const LOG_MAX: usize = 48 << 10;
 const MEBIBYTE: u64 = 1 << 20;
 
@@ -30,14 +30,14 @@ struct Tried {
     hint: String,
 }
 
-/// Where a restore wrote a disk, or where it can be read.
+/// A restored disk's path, or an exported disk's address.
 struct Disk {
     name: String,
     at: String,
     about: String,
 }
 
-/// One of several machines that are backed up at one moment.
+/// One VM of a consistency group.
 struct Machine {
     name: String,
     url: String,
@@ -47,15 +47,14 @@ struct Machine {
 
 struct Line {
     time: String,
-    /// Its class: problems stand out.
+    /// The CSS class for the log level.
     tone: &'static str,
     text: String,
 }
 
-/// What a worker logged in one attempt.
 struct Log {
     attempt: u32,
-    /// Lines before these; the command shows them.
+    /// The number of omitted lines. The command shows more.
     left_out: Option<String>,
     lines: Vec<Line>,
     summary: Vec<String>,
@@ -70,7 +69,7 @@ struct Page {
     sign: Sign,
     result: String,
     progress: Option<Progress>,
-    /// Whether it goes on without this console.
+    /// Whether the job continues after the console exits.
     goes_on: bool,
     because: Vec<String>,
     warnings: Vec<String>,
@@ -87,7 +86,7 @@ struct Page {
     log: Option<Log>,
     log_url: String,
     command: String,
-    /// What it may move, MiB a second; empty: as much as it can.
+    /// The bandwidth limit in MiB/s; empty if unlimited.
     limit: String,
     can_end: bool,
     can_retry: bool,
@@ -137,7 +136,7 @@ fn disks(job: &v1::Job) -> Vec<Disk> {
     written.chain(served).collect()
 }
 
-/// Each machine of a job that has several, and whether it has its point.
+/// Each VM of a group backup, and whether its point exists yet.
 async fn machines(ask: &Ask, job: &v1::Job) -> Result<Vec<Machine>, Trouble> {
     let items = job.machines.iter().map(|machine| {
         ask.api.get_item(v1::GetItemRequest {
@@ -149,7 +148,7 @@ async fn machines(ask: &Ask, job: &v1::Job) -> Result<Vec<Machine>, Trouble> {
     for (machine, item) in job.machines.iter().zip(join_all(items).await) {
         let name = match item {
             Ok(item) => item.spec.unwrap_or_default().name,
-            // Somebody has just removed it.
+            // The item was just removed.
             Err(Trouble::Missing(_)) => machine.item_id.clone(),
             Err(trouble) => return Err(trouble),
         };
@@ -207,7 +206,7 @@ fn log(log: v1::JobLog, clock: &Clock) -> Option<Log> {
     })
 }
 
-/// What a job may move now, MiB a second.
+/// A job's current bandwidth limit in MiB/s.
 fn limit_of(limits: &[v1::LimitRow], id: u64) -> String {
     let own = limits
         .iter()
@@ -308,7 +307,7 @@ pub(crate) async fn retry(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(job_url(&job)))
 }
 
-/// Sets what a job may move, or lets it move as much as it can.
+/// Sets or removes a job's bandwidth limit.
 pub(crate) async fn limit(ask: Ask) -> Result<Reply, Trouble> {
     let id = id_of(&ask)?;
     let subject = Some(v1::LimitSubject {
@@ -324,7 +323,7 @@ pub(crate) async fn limit(ask: Ask) -> Result<Reply, Trouble> {
             ..v1::RemoveLimitRequest::default()
         };
         return match ask.api.remove_limit(request).await {
-            // It had none.
+            // The job had no limit.
             Ok(_) | Err(Trouble::Missing(_)) => Ok(back),
             Err(trouble) => Err(trouble),
         };

@@ -1,4 +1,4 @@
-//! Jobs: what runs, what waits and why, what failed.
+//! The job list: running, queued and ended jobs.
 
 use askama::Template;
 use tresor_proto::v1;
@@ -12,7 +12,7 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{count, url};
 
-/// Fields of the address that stay from page to page.
+/// Query fields that paging preserves.
 const KEPT: [&str; 5] = ["q", "state", "kind", "item", "vault"];
 
 struct Chip {
@@ -41,17 +41,17 @@ struct Row {
 struct Page {
     frame: Frame,
     text: String,
-    /// Other fields that the search keeps.
+    /// Filters that the search form preserves.
     kept: Vec<(&'static str, String)>,
-    /// What the list is narrowed to, and the address without that.
+    /// Active filters, each with the URL that removes it.
     only: Vec<(String, String)>,
     chips: Vec<Chip>,
-    /// Why the next one of those that wait has not begun.
+    /// Why the oldest listed queued job has not started.
     waits: Vec<String>,
     rows: Vec<Row>,
     back: String,
     next: String,
-    /// Until when jobs are forgotten; empty: none is.
+    /// The start of the retained job history; empty if it is complete.
     forgotten: String,
     end_why: Option<String>,
 }
@@ -110,13 +110,12 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let list = ask.api.list_jobs(request).await?;
     let (back, next) = links(fields, "/jobs", &KEPT, &list.next_page_token);
     let waits = match list.jobs.last() {
-        // The oldest has waited longest.
         Some(job) if fields.is("state", "queued") => {
             let request = v1::ExplainRequest {
                 kind: String::from("job"),
                 name: job.id.to_string(),
             };
-            // It may have begun.
+            // The job may have started meanwhile, so ignore errors.
             let explained = ask.api.explain(request).await.unwrap_or_default();
             let because = explained.because.iter();
             because.map(|sentence| ask.frame.clock.sentence(sentence)).collect()

@@ -1,4 +1,4 @@
-//! What people do to many items at once: they choose some, or all that were found. Whoever is refused stops no other.
+//! Bulk actions on selected items, or on all that match a filter. One refused item does not stop the others.
 
 use askama::Template;
 use futures::future::{join_all, try_join_all};
@@ -12,14 +12,14 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{count, many, url};
 
-/// Calls at a time.
+/// Concurrent calls.
 pub(super) const AT_ONCE: usize = 32;
-/// Most items of one change.
+/// Most items in one bulk action.
 const ITEMS_MAX: usize = 5000;
-/// Items that a page names.
+/// Items that the confirmation page lists by name.
 const NAMED: usize = 12;
 
-/// The items that somebody has chosen, by their ids, or all that the other fields find.
+/// The items selected by id, or all that match the filter fields.
 pub(super) async fn chosen(ask: &Ask) -> Result<Vec<v1::Item>, Trouble> {
     let mut items = Vec::new();
     if !ask.fields.is("all", "1") {
@@ -62,7 +62,6 @@ pub(super) async fn chosen(ask: &Ask) -> Result<Vec<v1::Item>, Trouble> {
     }
 }
 
-/// Who was refused, and why.
 pub(super) struct Refusal {
     pub(super) name: String,
     pub(super) url: String,
@@ -70,14 +69,13 @@ pub(super) struct Refusal {
     pub(super) hint: String,
 }
 
-/// One change of many.
 pub(super) struct Change<R> {
     pub(super) name: String,
     pub(super) url: String,
     pub(super) request: R,
 }
 
-/// Makes all changes, so many `at_once`. The answer has what came of them, and who was refused. It fails where no other can succeed either.
+/// Applies all changes, `at_once` at a time, and returns the results and refusals. Fails on an error that would affect all changes.
 pub(super) async fn each<R, T, F>(
     changes: Vec<Change<R>>,
     at_once: usize,
@@ -116,13 +114,12 @@ where
 #[template(path = "outcome.html")]
 struct Outcome {
     frame: Frame,
-    /// What was done, in a sentence.
     done: String,
     refused: Vec<Refusal>,
     next: String,
 }
 
-/// Leads to `next` if nobody was refused. Else it says who was. `done`: what became of the others.
+/// Redirects to `next`, or lists the refusals if there are any. `done` summarises the successful changes.
 pub(super) fn outcome(frame: Frame, done: String, refused: Vec<Refusal>, next: String) -> Result<Reply, Trouble> {
     if refused.is_empty() {
         return Ok(Reply::Go(next));
@@ -139,17 +136,16 @@ pub(super) fn outcome(frame: Frame, done: String, refused: Vec<Refusal>, next: S
     })
 }
 
-/// Where jobs are seen that have just begun.
+/// The URL that shows newly started jobs.
 pub(super) fn jobs_url(jobs: &[v1::Job]) -> String {
     match jobs {
         [job] => url("/job", &[("id", &job.id.to_string())]),
-        // At night, hundreds of others begin meanwhile.
+        // Filter by kind: at night, hundreds of other jobs start meanwhile.
         [job, ..] => url("/jobs", &[("kind", &job.kind)]),
         [] => String::from("/jobs"),
     }
 }
 
-/// Backs items up now.
 pub(crate) async fn back_up(ask: Ask) -> Result<Reply, Trouble> {
     let key = ask.key()?;
     let changes = chosen(&ask).await?.into_iter().map(|item| {
@@ -177,7 +173,7 @@ pub(crate) async fn back_up(ask: Ask) -> Result<Reply, Trouble> {
 #[template(path = "item_policy.html")]
 struct PolicyPage {
     frame: Frame,
-    /// What was chosen, as hidden fields: names and values.
+    /// The selection, as names and values of hidden fields.
     fields: Vec<(&'static str, String)>,
     items: String,
     named: Vec<(String, String)>,
@@ -186,7 +182,7 @@ struct PolicyPage {
     back: String,
 }
 
-/// What tells some things from others, by their ids.
+/// Fingerprints a selection by its ids.
 pub(super) fn digest<'i>(ids: impl IntoIterator<Item = &'i str>) -> String {
     let mut hasher = blake3::Hasher::new();
     for id in ids {
@@ -195,7 +191,7 @@ pub(super) fn digest<'i>(ids: impl IntoIterator<Item = &'i str>) -> String {
     hasher.finalize().to_hex().to_string()
 }
 
-/// Refuses a change of all that was found, if that is not what somebody saw any more.
+/// Refuses a bulk action if the filter now matches other items than the user saw.
 pub(super) fn check_seen<'i>(ask: &Ask, ids: impl IntoIterator<Item = &'i str>) -> Result<(), Trouble> {
     let seen = ask.fields.get("of");
     if seen.is_empty() || seen == digest(ids) {
@@ -209,7 +205,7 @@ fn ids(items: &[v1::Item]) -> impl Iterator<Item = &str> {
     items.iter().map(|item| item.id.as_str())
 }
 
-/// Asks which policy items are to have.
+/// Shows the form that selects the items' new policy.
 pub(crate) async fn ask_policy(ask: Ask) -> Result<Reply, Trouble> {
     let policies = v1::ListPoliciesRequest {
         page_size: POLICIES,
@@ -250,7 +246,6 @@ pub(crate) async fn ask_policy(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// Gives items another policy, or none.
 pub(crate) async fn change_policy(ask: Ask) -> Result<Reply, Trouble> {
     let items = chosen(&ask).await?;
     check_seen(&ask, ids(&items))?;

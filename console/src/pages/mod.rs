@@ -1,4 +1,4 @@
-//! The pages: each asks the cluster, and fills its template.
+//! The request handlers. Each calls the cluster, and renders a template.
 
 pub(crate) mod audit;
 pub(crate) mod cluster;

@@ -1,4 +1,4 @@
-//! Is everything safe, and what needs somebody? The first sentence answers.
+//! The overview: the cluster's verdict, and the problems that need attention.
 
 use askama::Template;
 use futures::try_join;
@@ -16,13 +16,13 @@ use crate::frame::{Frame, Section, Who, not_safe};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{Standing, count, many, url};
 
-/// Jobs that run and are shown.
+/// Running jobs that the page shows.
 const JOBS: u32 = 5;
 const VAULTS: u32 = 3;
-/// Causes that are shown. Of items that have nothing in common, the cluster tells a few and then their number.
+/// Causes that the page shows. The cluster lists only a few unrelated items, and counts the rest.
 const CAUSES: usize = 20;
 
-/// The answer to the question.
+/// The headline with the verdict.
 #[derive(Debug, PartialEq, Eq)]
 struct Answer {
     icon: &'static str,
@@ -37,23 +37,22 @@ struct State {
     url: String,
 }
 
-/// What somebody can do about a cause.
 struct Action {
     text: String,
     url: String,
-    /// Why this person may not.
+    /// Why the user lacks permission.
     why: Option<String>,
     class: &'static str,
 }
 
-/// Why items are not safe.
+/// One cause of unsafe items.
 struct Need {
     icon: &'static str,
     tone: &'static str,
     what: String,
     why: String,
     actions: Vec<Action>,
-    /// The vault whose damaged items this person may back up now; may be empty.
+    /// The vault whose damaged items the user may back up now; may be empty.
     back_up_in: String,
     command: String,
 }
@@ -65,7 +64,7 @@ struct Running {
     progress: Option<Progress>,
 }
 
-/// Something that shows whether points can be restored.
+/// The last verify or restore, as evidence that points are restorable.
 struct Proof {
     what: &'static str,
     sign: Sign,
@@ -82,12 +81,11 @@ struct Tonight {
 #[template(path = "overview.html")]
 struct Page {
     frame: Frame,
-    /// None: nothing is protected yet.
     answer: Option<Answer>,
     share: String,
     states: Vec<State>,
     needs: Vec<Need>,
-    /// How many there are, for the heading.
+    /// The number of causes, for the heading.
     causes: String,
     nights: String,
     nights_text: String,
@@ -96,13 +94,13 @@ struct Page {
     running_text: String,
     proofs: Vec<Proof>,
     vaults: Vec<Vault>,
-    /// The vault whose recovery kit is to be kept.
+    /// The command that prints the recovery kit, or confirms the copy of the cluster key.
     kit: String,
     protect_why: Option<String>,
     policy_why: Option<String>,
 }
 
-/// The cluster's verdict, with some words about the other items. None: nothing is protected, and nothing is wrong.
+/// The cluster's verdict, with a sentence about the other items. None if nothing is protected and nothing is wrong.
 fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<Answer> {
     let unscheduled = match counts.no_schedule {
         0 => String::new(),
@@ -150,7 +148,7 @@ fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<Answer> {
     })
 }
 
-/// What the counts alone say, for coordinators of an earlier version, which give no verdict.
+/// Derives a verdict from the counts, because older coordinators send none.
 fn by_counts(counts: &v1::ItemCounts) -> v1::Verdict {
     let (state, summary) = match (not_safe(counts), counts.ok + counts.no_schedule + not_safe(counts)) {
         (0, 1) => ("safe", String::from("your item is safe")),
@@ -188,7 +186,7 @@ fn actions(cause: &v1::Cause, who: &Who) -> Vec<Action> {
     }
     match cause.kind.as_str() {
         "host" if cause.items > 0 => {
-            // All that is there, also what has not missed a backup yet.
+            // Include the host's items that have not missed a backup yet.
             let there = url("/restore-many", &[("all", "1"), ("host", name)]);
             add(String::from("Restore them elsewhere…"), there, who.may("StartRestore"));
         }
@@ -247,7 +245,7 @@ fn nights_text(nights: &[v1::Night]) -> String {
     }
 }
 
-/// The newest job of a kind, if it went through.
+/// Summarises the newest completed job of a kind.
 fn proof(what: &'static str, jobs: &[v1::Job], clock: &Clock) -> Option<Proof> {
     let job = jobs.first()?;
     let about = match job.kind.as_str() {

@@ -1,18 +1,17 @@
-//! Lists whose pages follow each other by tokens of the cluster. The address remembers the pages before, so that one can go back.
+//! Paging by the cluster's page tokens. The URL carries the tokens of earlier pages, so that the user can go back.
 
 use crate::ask::Fields;
 use crate::words::url;
 
-/// Rows of a page.
 pub(super) const ROWS: u32 = 50;
 const PAGE: &str = "page";
 
-/// The token of the page that is asked for; empty: the first one.
+/// The token of the requested page; empty for the first.
 pub(super) fn token(fields: &Fields) -> String {
     fields.all(PAGE).last().unwrap_or_default().to_owned()
 }
 
-/// Addresses of the pages before and after this one; empty: there is none. `kept` are fields that stay.
+/// The URLs of the previous and next page, empty if there is none. Both preserve the `kept` fields.
 pub(super) fn links(fields: &Fields, path: &str, kept: &[&str], next: &str) -> (String, String) {
     let pages: Vec<&str> = fields.all(PAGE).collect();
     let to = |pages: &[&str]| {

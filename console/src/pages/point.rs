@@ -1,4 +1,4 @@
-//! What people do to a recovery point. Each leads back to the point.
+//! Actions on a recovery point: hold, release, remove, undelete and verify.
 
 use tresor_proto::v1;
 
@@ -30,7 +30,7 @@ pub(crate) async fn release(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(point_url(&point)))
 }
 
-/// Hides it. It can be brought back for some days, and its page says until when.
+/// Soft-deletes a point. Its page shows the deadline for undelete.
 pub(crate) async fn remove(ask: Ask) -> Result<Reply, Trouble> {
     let request = v1::RemovePointRequest {
         idempotency_key: ask.key()?,
@@ -54,7 +54,6 @@ pub(crate) async fn verify(ask: Ask) -> Result<Reply, Trouble> {
     let request = v1::StartVerifyRequest {
         idempotency_key: ask.key()?,
         point: name(&ask),
-        // All that the point needs is read.
         level: String::from("all"),
         vault: String::new(),
     };

@@ -1,4 +1,4 @@
-//! The policies: what each of them promises, in plain words.
+//! The policy list.
 
 use askama::Template;
 use tresor_proto::v1;
@@ -13,7 +13,6 @@ struct Row {
     name: String,
     url: String,
     items: String,
-    /// Finds its items.
     items_url: String,
     words: String,
 }
@@ -25,7 +24,7 @@ struct Page {
     rows: Vec<Row>,
     back: String,
     next: String,
-    /// Why this person may make none.
+    /// Why the user may not create a policy.
     new_why: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! One policy: what it says, what it would do, and what a change would do.
+//! The policy editor, with a preview of schedule and retention.
 
 use askama::Template;
 use tresor_proto::v1;
@@ -10,27 +10,26 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{count, many, url};
 
-/// Backups that are told in advance.
+/// Upcoming backups in the preview.
 const RUNS: u32 = 5;
-/// Points that go and are named.
+/// Expiring points that the preview lists.
 const NAMED: usize = 8;
 
-/// What a policy would do.
 struct Preview {
     words: Vec<String>,
     /// When the next backups begin, in the policy's time zone.
     runs: Vec<String>,
     zone: String,
-    /// Points of an item in the long run.
+    /// Points per item in the steady state.
     held: String,
-    /// What becomes of the points of one item.
+    /// The effect of the retention on one item's points.
     points: Option<Points>,
 }
 
 struct Points {
     now: String,
     stay: String,
-    /// When those were made that go, the newest first.
+    /// The times of the points that would expire, newest first.
     go: Vec<String>,
     more: usize,
 }
@@ -39,25 +38,24 @@ struct Points {
 #[template(path = "policy.html")]
 struct Page {
     frame: Frame,
-    /// How it is called now; empty: it is new.
+    /// The saved name; empty for a new policy.
     name: String,
     version: u64,
     items: u64,
     items_text: String,
     spec: v1::PolicySpec,
-    /// Whose points are looked at.
+    /// The item whose points the preview uses.
     item: String,
-    /// What would happen; none: `unclear` says why nobody can tell.
+    /// None if the preview failed. Then `unclear` says why.
     preview: Option<Preview>,
     unclear: String,
-    /// Why it was not saved.
+    /// Why saving failed.
     wrong: Option<String>,
     command: String,
-    /// Why this person may not change it.
+    /// Why the user may not change the policy.
     why: Option<String>,
 }
 
-/// The policy that a form describes.
 fn spec_of(fields: &Fields) -> v1::PolicySpec {
     let text = |name: &str| fields.get(name).trim().to_owned();
     let windows = fields.get("windows").lines().map(str::trim);
@@ -74,7 +72,7 @@ fn spec_of(fields: &Fields) -> v1::PolicySpec {
     }
 }
 
-/// With what a new policy begins.
+/// The defaults of a new policy.
 fn usual(zone: &str) -> v1::PolicySpec {
     v1::PolicySpec {
         schedule: String::from("daily 02:00"),
@@ -92,7 +90,7 @@ fn points(clock: &Clock, verdicts: &[v1::PointVerdict]) -> Option<Points> {
         .filter(|point| !point.stays)
         .map(|point| point.time.as_str())
         .collect();
-    // Times of the wire sort as they follow each other.
+    // The API's timestamps sort chronologically as strings.
     go.sort_unstable_by(|a, b| b.cmp(a));
     (!verdicts.is_empty()).then(|| Points {
         now: count(verdicts.len() as u64),
@@ -102,7 +100,7 @@ fn points(clock: &Clock, verdicts: &[v1::PointVerdict]) -> Option<Points> {
     })
 }
 
-/// What a policy would do, or why nobody can tell.
+/// Previews a policy. The inner error is the cluster's reason for refusing.
 async fn previewed(ask: &Ask, spec: &v1::PolicySpec, item: &str) -> Result<Result<Preview, String>, Trouble> {
     let request = v1::PreviewPolicyRequest {
         spec: Some(v1::PolicySpec {
@@ -135,7 +133,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     draw(ask, None).await
 }
 
-/// `wrong`: why the policy of the form was not saved.
+/// `wrong`: why saving the form failed.
 async fn draw(ask: Ask, wrong: Option<String>) -> Result<Reply, Trouble> {
     let fields = &ask.fields;
     let name = fields.get("name").to_owned();
@@ -169,7 +167,7 @@ async fn draw(ask: Ask, wrong: Option<String>) -> Result<Reply, Trouble> {
             Section::Policies,
         ),
         command: command(&known.spec.unwrap_or_default(), &spec),
-        // A preview keeps the version that its person has read.
+        // A preview keeps the version that the user loaded, so that saving detects concurrent edits.
         version: match (fields.number("version"), &wrong) {
             (Some(version), None) => version,
             _ => known.version,
@@ -190,7 +188,7 @@ async fn draw(ask: Ask, wrong: Option<String>) -> Result<Reply, Trouble> {
     })
 }
 
-/// An item under a policy, as an example.
+/// Any item under the policy, for the preview.
 async fn any_item(ask: &Ask, policy: &str) -> Result<String, Trouble> {
     let request = v1::ListItemsRequest {
         page_size: 1,
@@ -202,7 +200,7 @@ async fn any_item(ask: &Ask, policy: &str) -> Result<String, Trouble> {
     Ok(spec.map(|spec| spec.name).unwrap_or_default())
 }
 
-/// The command that makes a policy, or that changes what is `known` of it.
+/// The command that creates the policy, or changes it from `known` to `spec`.
 fn command(known: &v1::PolicySpec, spec: &v1::PolicySpec) -> String {
     let together = |spec: &v1::PolicySpec| match spec.together.as_str() {
         "" => String::from("none"),
@@ -244,7 +242,7 @@ fn command(known: &v1::PolicySpec, spec: &v1::PolicySpec) -> String {
     command
 }
 
-/// Where a policy is that was saved, or the form again with what is wrong in it.
+/// Redirects to the saved policy, or shows the form again with the error.
 async fn saved(ask: Ask, answer: Result<v1::Policy, Trouble>) -> Result<Reply, Trouble> {
     match answer {
         Ok(policy) => {

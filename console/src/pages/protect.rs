@@ -1,4 +1,4 @@
-//! Protects what nobody protects yet: machines that workers see, and disks that somebody names.
+//! Protects new items: VMs that workers have discovered, and disks given by path.
 
 use askama::Template;
 use futures::try_join;
@@ -16,25 +16,23 @@ use crate::words::{count, many, url};
 
 mod lines;
 
-/// Machines that a page shows.
 const ROWS: usize = 100;
-/// Machines of a call, and calls for a page.
+/// VMs per call, and most calls per request.
 const PAGE: u32 = 1000;
 const PAGES: usize = 10;
-/// The policy that is meant if nobody says another.
+/// The preselected policy.
 const DEFAULT: &str = "default";
 
 struct Row {
-    /// What the form says of it: see [`value`].
+    /// The checkbox's value: see [`value`].
     value: String,
     name: String,
     about: String,
-    /// The rule that protects it soon.
+    /// The rule that will protect this VM.
     rule: String,
     is_on: bool,
 }
 
-/// What would happen.
 struct Plan {
     items: String,
     size: String,
@@ -49,7 +47,7 @@ struct Page {
     text: String,
     rows: Vec<Row>,
     said: String,
-    /// How many were found, if a page does not have all, and what tells them from others.
+    /// The count and fingerprint of all matches, if they exceed the page.
     all: Option<(String, String)>,
     is_all: bool,
     lines: Vec<String>,
@@ -58,11 +56,11 @@ struct Page {
     vaults: Vec<String>,
     vault: String,
     plan: Option<Plan>,
-    /// Why nobody can tell what would happen.
+    /// Why there is no plan.
     unclear: String,
 }
 
-/// Machines that nobody protects, with all of these words in their names, places or metadata.
+/// Unprotected VMs whose name, worker or metadata contain all search words.
 async fn machines(ask: &Ask) -> Result<Vec<v1::Machine>, Trouble> {
     let text = ask.fields.get("q").to_lowercase();
     let words: Vec<&str> = text.split_whitespace().collect();
@@ -91,19 +89,18 @@ async fn machines(ask: &Ask) -> Result<Vec<v1::Machine>, Trouble> {
     Ok(found)
 }
 
-/// A machine in a form: its UUID and its name, as in an address. So the form says all that the cluster needs, also if no worker sees the machine just then.
+/// Encodes a VM's UUID and name as a query string. So the form is complete even if no worker sees the VM when it is submitted.
 fn value(machine: &v1::Machine) -> String {
     url("", &[("uuid", &machine.uuid), ("name", &machine.name)])
 }
 
-/// Those of them that are ticked.
 fn ticked(ask: &Ask, found: Vec<v1::Machine>) -> Vec<v1::Machine> {
     let is_all = ask.fields.is("all", "1");
     let is_meant = |machine: &v1::Machine| is_all || ask.fields.is("machine", &value(machine));
     found.into_iter().filter(is_meant).collect()
 }
 
-/// UUIDs and names of the machines that are to be protected.
+/// UUIDs and names of the VMs to protect.
 async fn wanted(ask: &Ask) -> Result<Vec<(String, String)>, Trouble> {
     if !ask.fields.is("all", "1") {
         let ticked = ask.fields.all("machine");
@@ -117,7 +114,7 @@ async fn wanted(ask: &Ask) -> Result<Vec<(String, String)>, Trouble> {
 }
 
 fn disks(ask: &Ask) -> Result<Vec<v1::ItemSpec>, Trouble> {
-    // The same path is another disk on another host. A home has one host.
+    // In a cluster, a path without a host is ambiguous. Standalone mode has one host.
     let needs_host = ask.frame.home.is_none();
     lines::read(ask.fields.get("lines"), needs_host).map_err(|wrong| Trouble::Refused {
         kind: Kind::Invalid,
@@ -146,7 +143,7 @@ fn row(machine: &v1::Machine, ask: &Ask) -> Row {
     }
 }
 
-/// What the choices of the form would do; none: nothing is chosen.
+/// Previews the form's selection; none if it is empty.
 async fn plan(ask: &Ask, chosen: &[v1::Machine], policy: &str) -> Result<Option<Plan>, Trouble> {
     let items = chosen.len() + disks(ask)?.len();
     if items == 0 {
@@ -195,7 +192,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     )?;
     let names = policies.policies.into_iter().filter_map(|policy| policy.spec);
     let policies: Vec<String> = names.map(|spec| spec.name).collect();
-    // A form that was sent says also that nothing is chosen.
+    // In a submitted form, an empty value means "no policy".
     let policy = match ask.fields.get("policy") {
         "" if !ask.fields.is("asked", "1") && policies.iter().any(|name| name == DEFAULT) => DEFAULT.to_owned(),
         "" if !ask.fields.is("asked", "1") => policies.first().cloned().unwrap_or_default(),
@@ -230,7 +227,6 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// Protects what was chosen.
 pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     let of_machine = |(uuid, name)| v1::ItemSpec {
         machine: Some(v1::MachineSpec {
@@ -253,7 +249,7 @@ pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
             vault: vault.to_owned(),
             ..spec
         };
-        // Two hosts may have machines of one name.
+        // VMs on different hosts may share a name.
         let machine = spec.machine.as_ref().map_or("", |machine| machine.uuid.as_str());
         Change {
             name: spec.name.clone(),

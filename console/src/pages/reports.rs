@@ -1,4 +1,4 @@
-//! Reports of some weeks, to be saved: for auditors, and for whoever buys disks.
+//! Downloads of the protection, capacity and audit reports.
 
 use askama::Template;
 use axum::body::Body;
@@ -12,7 +12,7 @@ use crate::report::page::Page as Report;
 use crate::report::window::{Window, end_of_second, read};
 use crate::report::{Head, audit, capacity, csv, html, protection};
 
-/// Rows that are asked for at a time.
+/// Rows per call.
 const ROWS: u32 = 1000;
 
 #[derive(Template)]
@@ -20,7 +20,7 @@ const ROWS: u32 = 1000;
 struct Page {
     frame: Frame,
     vaults: Vec<String>,
-    /// Name, title, and what it answers.
+    /// Name, title and description.
     reports: [(&'static str, &'static str, &'static str); 3],
     audit_why: Option<String>,
 }
@@ -119,7 +119,7 @@ fn items_of(head: &Head) -> v1::ListItemsRequest {
     }
 }
 
-/// Reads all jobs. If some of the window are forgotten, the report says so.
+/// Reads all jobs. Adds a note if the retained history does not cover the window.
 async fn each_job(ask: &Ask, head: &mut Head, mut take: impl FnMut(v1::Job)) -> Result<(), Trouble> {
     let request = v1::ListJobsRequest {
         page_size: ROWS,
@@ -189,7 +189,7 @@ async fn of_audit(ask: &Ask, head: &mut Head) -> Result<Report, Trouble> {
     };
     loop {
         let list = ask.api.list_audit(request.clone()).await?;
-        // The newest come first. After the window there is nothing to read.
+        // Entries come newest first, so stop at the first one before the window.
         let has_more = list.entries.into_iter().all(|entry| fold.entry(entry));
         if !has_more || list.next_page_token.is_empty() {
             break;

@@ -1,4 +1,4 @@
-//! Brings a point back: choices on one side, what will happen on the other. Nothing is written before somebody presses the button.
+//! The restore page: a form, and a live preview of its plan. Nothing is written before the user submits it.
 
 use askama::Template;
 use futures::future::try_join_all;
@@ -20,20 +20,18 @@ use crate::words::{many, url};
 pub(super) mod sketch;
 pub(super) mod wish;
 
-/// Most hosts that can be chosen from.
 const HOSTS: u32 = 1000;
 
-/// A host that can be chosen.
 pub(super) struct Host {
     pub(super) name: String,
-    /// How the machine is called on which its worker runs.
+    /// The worker's host name. `name` is the name of the worker itself.
     machine: String,
-    /// Why it cannot; empty: it can.
+    /// Why the host cannot be selected; empty if it can.
     pub(super) why_not: &'static str,
     running: u32,
 }
 
-/// Hosts whose workers do jobs, by name.
+/// The hosts whose workers run jobs.
 pub(super) async fn hosts(ask: &Ask) -> Result<Vec<Host>, Trouble> {
     let request = v1::ListWorkersRequest {
         page_size: HOSTS,
@@ -53,14 +51,13 @@ pub(super) async fn hosts(ask: &Ask) -> Result<Vec<Host>, Trouble> {
     Ok(workers.filter(|worker| !worker.no_jobs).map(host).collect())
 }
 
-/// Where an item's own disks are.
 fn own_host<'h>(hosts: &'h [Host], item: &v1::Item) -> Option<&'h Host> {
     let own = host_of(item);
     let named = hosts.iter().find(|host| host.name == own);
     named.or_else(|| hosts.iter().find(|host| !own.is_empty() && host.machine == own))
 }
 
-/// The host that is usual for an item: its own, or the one that has least to do.
+/// The default target: the item's own host, or else the least busy one.
 fn usual_host(hosts: &[Host], item: &v1::Item) -> String {
     let able = hosts.iter().filter(|host| host.why_not.is_empty());
     let own = own_host(hosts, item).filter(|host| host.why_not.is_empty());
@@ -68,7 +65,7 @@ fn usual_host(hosts: &[Host], item: &v1::Item) -> String {
     best.map(|host| host.name.clone()).unwrap_or_default()
 }
 
-/// The host whose disks are replaced. ◆ The same path is another disk on another host, so nobody guesses.
+/// The host for an in-place restore. ◆ Never guess it: the same path on another host is another disk.
 fn replaced_host(hosts: &[Host], item: &v1::Item) -> Result<String, Trouble> {
     let own = match (own_host(hosts, item), hosts) {
         (None, [only]) if host_of(item).is_empty() => Some(only),
@@ -81,13 +78,13 @@ fn replaced_host(hosts: &[Host], item: &v1::Item) -> Result<String, Trouble> {
     })
 }
 
-/// The newest point of an item in which nobody has found damage; none if there is no such point.
+/// An item's newest point without known damage.
 pub(super) async fn whole_point(ask: &Ask, item: &str) -> Result<Option<v1::Point>, Trouble> {
     let chosen = newest_whole(item, |request| ask.api.list_points(request)).await?;
     Ok(chosen.point)
 }
 
-/// The point that somebody asks for, and its item.
+/// Fetches the requested point, its item, and the hosts.
 async fn found(ask: &Ask) -> Result<(v1::Point, v1::Item, Vec<Host>), Trouble> {
     let name = match ask.fields.get("point") {
         "" => ask.fields.get("item"),
@@ -103,7 +100,6 @@ async fn found(ask: &Ask) -> Result<(v1::Point, v1::Item, Vec<Host>), Trouble> {
     Ok((point, item, hosts))
 }
 
-/// What the form asks for, as requests.
 struct Asked {
     wish: Wish,
     host: String,
@@ -121,7 +117,7 @@ fn asked(ask: &Ask, point: &v1::Point, item: &v1::Item, hosts: &[Host]) -> Resul
     Ok(Asked { wish, host, requests })
 }
 
-/// Has workers look at the targets.
+/// Asks workers to inspect the targets, and merges their plans.
 async fn looked(ask: &Ask, requests: &[v1::StartRestoreRequest]) -> Result<v1::RestorePlan, Trouble> {
     let looks: Vec<_> = requests
         .iter()
@@ -141,7 +137,7 @@ struct Page {
     time: String,
     age: String,
     is_damaged: bool,
-    /// When a newer or older point was made that is whole, and its address.
+    /// For a damaged point, the time and URL of the newest intact one.
     instead: Option<(String, String)>,
     item: String,
     item_url: String,
@@ -169,7 +165,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let (point, item, hosts) = found(&ask).await?;
     let spec = item.spec.clone().unwrap_or_default();
     let Asked { wish, host, requests } = asked(&ask, &point, &item, &hosts)?;
-    // Scripts ask for the plan when the page is there: it may take seconds.
+    // Planning may take seconds, so the script requests the plan after the page has loaded.
     let plan = match ask.fields.is("look", "1") {
         true => Some(looked(&ask, &requests).await?),
         false => None,
@@ -187,7 +183,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     };
     let age = clock.ago(&point.time);
     let name = match ask.fields.get("name") {
-        // The old machine has its name there.
+        // The original VM has this name on its own host.
         "" if own_host(&hosts, &item).is_some_and(|own| own.name == host) => format!("{}-restored", spec.name),
         "" => spec.name.clone(),
         name => name.to_owned(),
@@ -223,7 +219,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// What would happen, as a part of the page.
+/// Renders the plan as a page fragment.
 pub(crate) async fn plan(ask: Ask) -> Result<Reply, Trouble> {
     let (point, item, hosts) = found(&ask).await?;
     let asked = match asked(&ask, &point, &item, &hosts) {
@@ -252,7 +248,6 @@ pub(crate) async fn plan(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// Starts the restore.
 pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     let (point, item, hosts) = found(&ask).await?;
     let asked = asked(&ask, &point, &item, &hosts)?;

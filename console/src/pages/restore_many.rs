@@ -1,4 +1,4 @@
-//! Brings many items back at once, such as all that a dead host had: each from its newest point, shared out over hosts that can take them.
+//! Bulk restore, for example after losing a host. Restores each item's newest intact point, and distributes the items over hosts.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,33 +23,32 @@ use crate::words::{Standing, count, many};
 
 mod share;
 
-/// Rows that a page shows. Of more, all are restored.
+/// Rows that the page shows. A longer list is restored as a whole.
 const ROWS: usize = 100;
-/// Items for which workers look at the target. That takes seconds each.
+/// Items whose targets workers inspect. Each inspection takes seconds.
 const LOOKS: usize = 8;
-/// Hosts that are asked whether they take the first item, and how much room they have.
+/// Hosts that are probed with the first item, for compatibility and free space.
 const ASKED: usize = 8;
-/// Restores that are queued one after the other, so that the most important ones begin first.
+/// Restores that are queued sequentially, so that those with the highest priority start first.
 const IN_ORDER: usize = 100;
-/// Digits of a point that tell it from others.
+/// Length of the point id prefix that tells apart items with the same name.
 const POINT_DIGITS: usize = 8;
-/// Machines that say which hosts can have some.
+/// VMs that are listed to find out which hosts are hypervisors.
 const MACHINES: u32 = 1000;
 
-/// What was chosen.
 struct Found {
-    /// With the points that are restored, the most important policy first.
+    /// Sorted by policy priority, highest first. `newest_point` is the point to restore.
     items: Vec<v1::Item>,
-    /// Items without a point that can be restored, by their names.
+    /// Names of the items without a restorable point.
     missing: Vec<String>,
-    /// Items whose newest point is damaged, by their ids. They get an older one.
+    /// Ids of the items that fall back to an older point, because the newest is damaged.
     older: BTreeSet<String>,
 }
 
 struct Row {
     id: String,
     is_older: bool,
-    /// The host that gets it.
+    /// The target host.
     to: String,
     size: String,
     name: String,
@@ -59,7 +58,6 @@ struct Row {
     age: String,
 }
 
-/// What will happen, together.
 #[derive(Debug, Default)]
 struct Plan {
     is_looked: bool,
@@ -67,14 +65,13 @@ struct Plan {
     writes: String,
     takes: String,
     then: String,
-    /// Who cannot be restored so, and why.
+    /// Refused items, each with the reason.
     refused: Vec<(String, String)>,
-    /// How many were looked at, if that were not all.
+    /// A note if workers inspected only some of the items.
     part: String,
     button: String,
-    /// Nothing can begin.
     is_empty: bool,
-    /// Hosts that the items are shared out over, as fields of the form.
+    /// The target hosts, as values of form fields.
     on: Vec<String>,
 }
 
@@ -82,14 +79,13 @@ struct Plan {
 #[template(path = "restore_many.html")]
 struct Page {
     frame: Frame,
-    /// The host that the items were on; may be empty.
+    /// The items' common source host; may be empty.
     from: String,
     back: String,
-    /// What was chosen, if not each row has its own box.
+    /// The selection as hidden fields, if the rows have no checkboxes.
     fields: Vec<(&'static str, String)>,
     rows: Vec<Row>,
     more: Option<String>,
-    /// Items that have no point.
     missing: Vec<String>,
     has_machines: bool,
     hosts: Vec<Host>,
@@ -100,11 +96,11 @@ struct Page {
 #[template(path = "restore_many_part.html")]
 struct Part {
     plan: Plan,
-    /// Items that the page shows, and where each goes.
+    /// The id and target host of each displayed item.
     places: Vec<(String, String)>,
 }
 
-/// Hosts that can take items of others. Machines go where others are.
+/// The eligible target hosts. For VMs, prefers hosts that already have VMs.
 async fn able(ask: &Ask, needs_machines: bool) -> Result<Vec<Host>, Trouble> {
     let all = hosts(ask).await?;
     let lost = ask.fields.get("host");
@@ -128,7 +124,7 @@ async fn able(ask: &Ask, needs_machines: bool) -> Result<Vec<Host>, Trouble> {
 
 type Restore = Change<v1::StartRestoreRequest>;
 
-/// Where items go: to the host of the form, to those that it remembers from the plan, or to all that are able.
+/// The targets: the host selected in the form, else the hosts of the last plan, else all eligible ones.
 fn targets(ask: &Ask, able: &[Host]) -> Result<Vec<Target>, Trouble> {
     let only = ask.fields.get("to");
     let target = |name: &str| Target {
@@ -147,7 +143,6 @@ fn targets(ask: &Ask, able: &[Host]) -> Result<Vec<Target>, Trouble> {
     }
 }
 
-/// A restore for each item.
 fn restores(ask: &Ask, items: &[v1::Item], targets: &[Target]) -> Result<Vec<Restore>, Trouble> {
     let wish = Wish::read(&ask.fields, Way::Machine)?;
     let needs: Vec<u64> = items.iter().map(|item| item.bytes.unwrap_or(0)).collect();
@@ -162,7 +157,7 @@ fn restores(ask: &Ask, items: &[v1::Item], targets: &[Target]) -> Result<Vec<Res
         let mut request = request_of(item)?;
         let spec = item.spec.clone().unwrap_or_default();
         if !taken.insert((request.host.clone(), request.path.clone())) {
-            // Items of two vaults may have one name.
+            // Items in different vaults may share a name.
             let digits: String = item.newest_point.chars().take(POINT_DIGITS).collect();
             let apart = v1::Item {
                 spec: Some(v1::ItemSpec {
@@ -207,7 +202,7 @@ async fn found(ask: &Ask) -> Result<Found, Trouble> {
         for (item, newest) in some.iter().zip(join_all(newest).await) {
             match newest {
                 Ok(newest) if !newest.harmed => items.push(item.clone()),
-                // A restore of it would fail, maybe after hours. Or somebody has just removed it.
+                // The point is damaged, so a restore would fail, maybe after hours. Or it was just removed.
                 Ok(_) | Err(Trouble::Missing(_)) => match whole_point(ask, &item.id).await? {
                     Some(point) => {
                         older.insert(item.id.clone());
@@ -231,7 +226,6 @@ async fn found(ask: &Ask) -> Result<Found, Trouble> {
     })
 }
 
-/// The host of each restore.
 fn places(restores: &[Restore]) -> Vec<String> {
     restores.iter().map(|restore| restore.request.host.clone()).collect()
 }
@@ -346,7 +340,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
                 .map(|(name, value)| (name, value.to_owned()));
             found.chain([("all", String::from("1")), ("of", seen)]).collect()
         }
-        // The host that is lost takes nothing.
+        // Keep the failed host in the form, so that it is never a target.
         false => vec![("host", request.host.clone())],
     };
     let from = match items.first().map(host_of) {
@@ -372,7 +366,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// The hosts that take the first of these items, and how much room they have. Where none does, all of them: then their workers say why not.
+/// The hosts that accept the first item, with their free space. If none does, returns all, so that their workers report why.
 async fn asked(ask: &Ask, items: &[v1::Item], able: &[Host]) -> Result<Vec<Target>, Trouble> {
     let all = targets(ask, able)?;
     let all = all.into_iter().map(|target| Target { free: None, ..target });
@@ -398,9 +392,9 @@ async fn asked(ask: &Ask, items: &[v1::Item], able: &[Host]) -> Result<Vec<Targe
     Ok(if willing.is_empty() { all } else { willing })
 }
 
-/// What would happen, as a part of the page.
+/// Renders the plan as a page fragment.
 pub(crate) async fn plan(mut ask: Ask) -> Result<Reply, Trouble> {
-    // Those that an earlier plan has asked are asked anew.
+    // Drop the previous plan's targets, so that they are probed again.
     ask.fields = ask.fields.without("on");
     let items = match found(&ask).await {
         Err(Trouble::Refused { message, .. }) => {
@@ -432,7 +426,6 @@ pub(crate) async fn plan(mut ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// Starts all restores.
 pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     let Found { items, missing, .. } = found(&ask).await?;
     check_seen(&ask, items.iter().map(|item| item.id.as_str()))?;

@@ -1,23 +1,22 @@
-//! Signing in with a token of the cluster.
+//! The sign-in page.
 
 use askama::Template;
 
 use crate::frame::{Frame, Section};
 
-/// What somebody reads whose form came after their session.
+/// Shown when a form arrives after its session has expired.
 pub(crate) const UNDONE: &str = "Your session had ended, so nothing was changed. Sign in, and do it again.";
 
 #[derive(Template)]
 #[template(path = "sign_in.html")]
 struct Page {
     frame: Frame,
-    /// Where somebody wanted to go.
+    /// The URL to return to.
     to: String,
-    /// Why somebody has to sign in again; may be empty.
     why: String,
 }
 
-/// The page. `why`: what was wrong with the token, or why somebody has to sign in again; may be empty.
+/// Renders the page. `why` says why the token was refused or the session ended, and may be empty.
 pub(crate) fn show(frame: Frame, to: &str, why: &str) -> String {
     let page = Page {
         frame: frame.titled("Sign in", Section::default()),
@@ -27,7 +26,7 @@ pub(crate) fn show(frame: Frame, to: &str, why: &str) -> String {
     page.render().unwrap_or_else(|error| error.to_string())
 }
 
-/// An address of this console; `/` in place of any other. `//host` would lead away, and browsers take `/\` for the same.
+/// Prevents open redirects: returns `/` for any URL outside this console. `//host` is external, and browsers treat `/\` the same way.
 pub(crate) fn inside(to: &str) -> &str {
     let is_inside = to.starts_with('/') && !to[1..].starts_with(['/', '\\']) && !to.contains(char::is_control);
     if is_inside { to } else { "/" }

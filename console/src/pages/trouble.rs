@@ -1,4 +1,4 @@
-//! What somebody reads who gets no page: why, and what to do now.
+//! The error page.
 
 use askama::Template;
 use axum::http::StatusCode;
@@ -13,13 +13,13 @@ struct Page {
     frame: Frame,
     message: String,
     hint: String,
-    /// It may be better soon: the page looks.
+    /// The error is transient, so the page retries.
     looks_again: bool,
-    /// A form was sent, and nobody knows what became of it.
+    /// A form was submitted, and its outcome is unknown.
     is_unclear: bool,
 }
 
-/// What is wrong, with the field in front, if one is.
+/// Prefixes the message with the invalid field, if any.
 pub(super) fn worded(field: &str, message: String) -> String {
     match field {
         "" => message,
@@ -28,7 +28,7 @@ pub(super) fn worded(field: &str, message: String) -> String {
     }
 }
 
-/// The page, and its status. `is_change`: a form was sent.
+/// Returns the status and the page. `is_change`: the request submitted a form.
 pub(crate) fn show(frame: Frame, trouble: Trouble, is_change: bool) -> (StatusCode, String) {
     let is_away = matches!(trouble, Trouble::Away(_));
     let (status, title, message, hint) = match trouble {
@@ -65,7 +65,7 @@ pub(crate) fn show(frame: Frame, trouble: Trouble, is_change: bool) -> (StatusCo
             "Nobody answers",
             format!("The cluster does not answer: {message}"),
             String::from(match is_change {
-                // The cluster may have done it, and its answer got lost. The key of the form makes its change happen once.
+                // The change may have happened with its response lost. The form's idempotency key makes resubmitting safe.
                 true => "It may have been done, or not. Go back, and send the form again: it is done once.",
                 false => "This page tries again by itself. Backups that run go on.",
             }),

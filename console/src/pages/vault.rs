@@ -1,4 +1,4 @@
-//! One vault: where it lies, what is in it, and how its space is freed.
+//! The page of one vault: stores, replication, garbage collection and verification.
 
 use askama::Template;
 use tresor_proto::v1;
@@ -16,24 +16,24 @@ struct Store {
     url: String,
     region: String,
     sign: Sign,
-    /// What backups and copies do with it.
+    /// Synchronous or asynchronous.
     role: &'static str,
     points: String,
     read: String,
-    /// The whole error, or why it is in doubt.
+    /// The full error, or why the store needs a resync.
     why: String,
-    /// The job that copies to it; empty: none does.
+    /// The URL of the replication job; empty if there is none.
     job_url: String,
 }
 
-/// Space that will be freed.
+/// Condemned data that awaits deletion.
 struct Wait {
     size: String,
     when: String,
 }
 
 struct Space {
-    /// What a cycle does now; empty: none runs.
+    /// The current step of garbage collection; empty if none runs.
     now: String,
     job_url: String,
     is_paused: bool,
@@ -41,7 +41,7 @@ struct Space {
     waits: Vec<Wait>,
     to_free: Option<String>,
     freed: Option<String>,
-    /// Removed points whose data only a hold keeps.
+    /// Removed points whose data only a legal hold keeps.
     held: Option<String>,
     error: String,
     tried: Option<String>,
@@ -56,18 +56,18 @@ struct Page {
     facts: Vec<(&'static str, String)>,
     items_url: String,
     stores: Vec<Store>,
-    /// Stores that backups wait for, before they write there.
+    /// Failover targets that must be in sync before backups continue.
     turning: Vec<String>,
-    /// Makes others the stores that backups write to; empty: there are none, or a home does it by a command.
+    /// The URL of the failover page; empty without replicas, and in standalone mode, which shows a command instead.
     turn_url: String,
     turn_command: String,
     turn_why: Option<String>,
     space: Space,
-    /// What a copy in another store takes.
+    /// A note on the cost of adding a replica.
     copy: String,
     copy_command: String,
     kit: String,
-    /// Stores that keep old versions; may be empty.
+    /// Stores with object versioning; may be empty.
     versioned: String,
     levels: Vec<(&'static str, &'static str)>,
     verify_why: Option<String>,
@@ -75,7 +75,6 @@ struct Page {
     store_why: Option<String>,
 }
 
-/// How closely a verify looks, and what that finds.
 const LEVELS: [(&str, &str); 4] = [
     ("checks", "Lengths and checksums"),
     ("names", "All objects exist (quick)"),
@@ -83,7 +82,7 @@ const LEVELS: [(&str, &str); 4] = [
     ("all", "Every byte (slow)"),
 ];
 
-/// `has_others`: another store answers.
+/// `has_others`: another store is reachable.
 fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
     Store {
         sign: sign_of(&store),
@@ -113,7 +112,7 @@ fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
     }
 }
 
-/// What a copy in another store takes, and what it is for.
+/// Explains the purpose and cost of a replica.
 fn copy(vault: &v1::Vault) -> String {
     let found = vault.sweep.as_ref().map_or(0, |sweep| sweep.stored);
     match (found, vault.bytes_stored) {
@@ -260,7 +259,7 @@ pub(crate) async fn verify(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(url("/job", &[("id", &job.id.to_string())])))
 }
 
-/// Copies the vault to another store, and keeps that copy up to date.
+/// Adds a replica to the vault.
 pub(crate) async fn add_store(ask: Ask) -> Result<Reply, Trouble> {
     let text = |name: &str| ask.fields.get(name).trim().to_owned();
     let request = v1::AddStoreRequest {
@@ -274,7 +273,7 @@ pub(crate) async fn add_store(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(url("/vault", &[("name", ask.fields.get("name"))])))
 }
 
-/// Tries what can be freed, frees it now, or stops that for a while.
+/// Controls garbage collection: dry run, run now, pause or resume.
 pub(crate) async fn sweep(ask: Ask) -> Result<Reply, Trouble> {
     let (name, action) = (ask.fields.get("name"), ask.fields.get("action"));
     if action == "now" && ask.fields.get("sure").trim() != name {

@@ -1,4 +1,4 @@
-//! The vaults: how much is in each, how much can go, and whether its stores are whole.
+//! The vault list: size, reclaimable space and replication state.
 
 use askama::Template;
 use tresor_proto::v1;
@@ -10,7 +10,7 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{count, many, url};
 
-/// A shape, its colour, and what it says.
+/// A status badge: icon, colour and label.
 pub(super) struct Sign {
     pub(super) icon: &'static str,
     pub(super) tone: &'static str,
@@ -43,7 +43,7 @@ impl Sign {
     }
 }
 
-/// How a store stands, the worst first.
+/// A store's badge. The worst condition wins.
 pub(super) fn sign_of(store: &v1::Store) -> Sign {
     match store.state.as_str() {
         _ if !store.away_since.is_empty() => Sign::bad("does not answer"),
@@ -62,7 +62,7 @@ pub(super) fn sign_of(store: &v1::Store) -> Sign {
     }
 }
 
-/// What will be freed, as far as somebody has looked.
+/// Reclaimable bytes; none before the first garbage collection.
 pub(super) fn to_free(sweep: &v1::Sweep) -> Option<u64> {
     let waits = sweep.waits.iter().map(|wait| wait.bytes);
     (!sweep.listed_at.is_empty()).then(|| sweep.going.saturating_add(waits.sum()))
@@ -72,12 +72,12 @@ pub(super) struct Row {
     pub(super) name: String,
     pub(super) url: String,
     sign: Sign,
-    /// What is in the store: as the newest cycle has found it, or all that was ever written.
+    /// The size at the last garbage collection, or else the total ever written.
     pub(super) stored: String,
     to_free: Option<String>,
     items: String,
     points: String,
-    /// Where it lies, and how each place stands.
+    /// Each store's URL and badge.
     stores: Vec<(String, Option<Sign>)>,
 }
 
@@ -90,7 +90,7 @@ struct Page {
     next: String,
 }
 
-/// How a vault stands: by its verdict first.
+/// A vault's badge. A bad verdict outranks the state.
 pub(super) fn sign_of_vault(vault: &v1::Vault) -> Sign {
     match (
         vault.verdict.as_ref().filter(|verdict| verdict.state != "safe"),

@@ -1,4 +1,4 @@
-//! How pages tell of jobs: what one is about, how far it is, what came of it. Pure.
+//! Formats jobs for display: subject, progress and result. Pure.
 
 use jiff::Timestamp;
 use tresor_proto::v1;
@@ -8,19 +8,18 @@ use super::vaults::Sign;
 use crate::clock::Clock;
 use crate::words::{many, url};
 
-/// Before that, nobody can tell how fast a job is, seconds.
+/// Seconds that a job must run before its rate is estimated.
 const BEGUN: i64 = 10;
 
-/// How far a job is: bytes of a known total.
 pub(super) struct Progress {
     pub(super) percent: u64,
     /// `3.4 TiB of 4.1 TiB, 310.0 MiB a second`
     pub(super) text: String,
-    /// `about 12 min left`; empty: nobody can tell.
+    /// `about 12 min left`; empty if unknown.
     pub(super) left: String,
 }
 
-/// Of a job that runs; none before its total is known.
+/// A running job's progress; none until its total is known.
 pub(super) fn progress(job: &v1::Job, now: Timestamp) -> Option<Progress> {
     if job.state != "running" || job.bytes_total == 0 {
         return None;
@@ -56,7 +55,7 @@ pub(super) fn job_url(job: &v1::Job) -> String {
     url("/job", &[("id", &job.id.to_string())])
 }
 
-/// Where it runs, or writes to; empty: nowhere yet.
+/// Where the job runs, or a restore's target; empty if not assigned yet.
 pub(super) fn place(job: &v1::Job) -> String {
     let last = job.attempts.last().map_or("", |attempt| attempt.worker.as_str());
     match (job.target.as_str(), job.worker.as_str(), last) {
@@ -89,7 +88,7 @@ pub(super) fn sign(job: &v1::Job) -> Sign {
     }
 }
 
-/// What came of it, or why it is not done, as a sentence. An error is whole.
+/// The job's result, stage or full error, as a sentence.
 pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
     let counts = job.counts.unwrap_or_default();
     match (job.state.as_str(), job.kind.as_str()) {
@@ -120,7 +119,7 @@ pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
     }
 }
 
-/// How long its last attempt took; empty: it has not ended.
+/// An attempt's duration; empty if it has not ended.
 pub(super) fn took(attempt: Option<&v1::Attempt>) -> String {
     let time = |text: &str| text.parse::<Timestamp>().ok();
     let span = attempt.and_then(|attempt| time(&attempt.started).zip(time(&attempt.ended)));

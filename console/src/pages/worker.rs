@@ -1,4 +1,4 @@
-//! One worker: what it does and reaches, and what follows if it goes.
+//! The page of one worker: details, drain and removal.
 
 use askama::Template;
 use tresor_proto::v1;
@@ -19,11 +19,11 @@ struct Page {
     facts: Vec<(&'static str, String)>,
     items_url: String,
     jobs_url: String,
-    /// Restores all that it has elsewhere; empty: it answers.
+    /// The URL that restores its items elsewhere; empty unless the worker is offline.
     restore_url: String,
     restore_why: Option<String>,
     is_drained: bool,
-    /// What becomes of its part of the index if it goes.
+    /// What happens to its index slots if it is removed.
     takers: String,
     command: String,
     drain_why: Option<String>,
@@ -85,7 +85,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// Gives a worker no new jobs, or gives it jobs again.
+/// Drains a worker, or resumes it.
 pub(crate) async fn drain(ask: Ask) -> Result<Reply, Trouble> {
     let name = ask.fields.get("name").to_owned();
     let request = v1::DrainWorkerRequest {

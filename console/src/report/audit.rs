@@ -12,24 +12,21 @@ use super::Head;
 use super::page::{Cell, Days, Grid, Page, Section, Series, Tone};
 use super::window::{Window, read};
 
-/// Actors and actions that a chart names.
+/// Actors and actions per chart.
 const TOP: usize = 10;
 
-/// What kind of thing was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
-    /// What is protected, and how, is another than before.
+    /// A change of configuration, or any action that fits no other kind.
     Change,
-    /// Data were taken out.
     Restore,
-    /// Who may do what: tokens, and nodes that come and go.
+    /// Tokens were created or revoked, or nodes joined or left.
     Access,
-    /// Points were hidden or given up, by a person or as their policy says.
+    /// Points or data were deleted, by a user or by retention.
     Removal,
-    /// Somebody looked at what is guarded.
+    /// A read of sensitive data: the audit trail, or a cluster backup.
     Look,
-    /// It was asked for and not done.
     Refused,
 }
 
@@ -116,7 +113,7 @@ struct DayRow {
     kinds: Counts,
 }
 
-/// What the check of the chain found.
+/// The result of verifying the hash chain.
 #[derive(Debug, Clone, Serialize)]
 pub struct Chain {
     whole: bool,
@@ -146,7 +143,7 @@ struct Totals {
     actors: u64,
 }
 
-/// The report.
+/// The audit report. Its serialised form is the `--json` output.
 #[derive(Debug, Serialize)]
 pub struct Audit {
     #[serde(flatten)]
@@ -156,13 +153,13 @@ pub struct Audit {
     days: Vec<DayRow>,
     actors: Vec<Named>,
     actions: Vec<Named>,
-    /// The newest first.
+    /// Newest first.
     entries: Vec<EntryRow>,
     /// Entries of the window that are not listed.
     left_out: u64,
 }
 
-/// Entries, the newest first.
+/// Aggregates audit entries, which must arrive newest first.
 pub struct Fold {
     window: Window,
     most: usize,
@@ -172,12 +169,12 @@ pub struct Fold {
     kinds: Counts,
     entries: Vec<EntryRow>,
     seen: u64,
-    /// When the oldest entry was that was met.
+    /// The time of the oldest entry so far.
     oldest: Option<Timestamp>,
 }
 
 impl Fold {
-    /// An empty one, that lists as many entries as `most`.
+    /// Starts a report that lists at most `most` entries.
     pub fn new(window: Window, most: usize) -> Self {
         Self {
             days: vec![Counts::new(); window.days().len()],
@@ -192,7 +189,7 @@ impl Fold {
         }
     }
 
-    /// An entry. Returns whether older ones may be in the window.
+    /// Adds an entry. Returns whether older ones may still be in the window.
     pub fn entry(&mut self, entry: v1::AuditEntry) -> bool {
         let Some(time) = read(&entry.time) else { return true };
         self.oldest = Some(time);
@@ -200,7 +197,7 @@ impl Fold {
             return false;
         }
         let Some(day) = self.window.day(time) else { return true };
-        // Entries that only inform the trail begin with their action.
+        // In a `note` entry, the object starts with the real action.
         let (action, object) = match entry.object.split_once(": ") {
             Some((action, object)) if entry.action == "note" => (action.to_owned(), object.to_owned()),
             _ => (entry.action, entry.object),
@@ -234,7 +231,7 @@ impl Fold {
         true
     }
 
-    /// A note if older entries of the window may be forgotten. Otherwise days without entries look quiet.
+    /// A note if entries of the window may have been deleted. Without it, those days would look idle.
     fn forgotten(&self, chain: &Chain) -> Option<String> {
         let oldest = match self.oldest {
             Some(oldest) if oldest < self.window.since => return None,
@@ -249,7 +246,7 @@ impl Fold {
         })
     }
 
-    /// All of it.
+    /// Builds the report.
     pub fn finish(self, chain: Chain, mut head: Head) -> Audit {
         head.notes.extend(self.forgotten(&chain));
         let named = |all: BTreeMap<String, Of>| {
@@ -276,7 +273,7 @@ impl Fold {
 }
 
 impl Audit {
-    /// Whether the trail is whole.
+    /// Whether the hash chain is intact.
     pub fn is_whole(&self) -> bool {
         self.chain.whole
     }
@@ -298,7 +295,7 @@ impl Audit {
         }
     }
 
-    /// Lays it out.
+    /// Lays out the report for rendering.
     pub fn page(&self) -> Page {
         let mut facts = vec![
             ("entries", Cell::count(self.totals.entries)),

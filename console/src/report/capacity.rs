@@ -1,9 +1,6 @@
-//! The capacity report: bytes read, new and stored, by vault, item and day.
+//! The capacity report: bytes read, new and stored, by vault, item and day. This file aggregates, and `layout` builds the page.
 //!
-//! This file adds up the numbers, and `layout` makes a page of them.
-//!
-//! Jobs report what they put, and nothing is subtracted when space is freed. So most numbers here are about what was put, and say so. Only cycles that
-//! free space find out how much a store contains: see `Space`.
+//! Most numbers count uploads (`put`), and do not shrink when space is freed. Only garbage collection measures a store's size: see `Space`.
 
 use std::collections::BTreeMap;
 
@@ -17,19 +14,19 @@ use super::window::{DAY, Window, read};
 
 mod layout;
 
-/// Days that a month has here.
+/// Days per month.
 const MONTH: u64 = 30;
 
-/// Sums of what jobs moved.
+/// Byte counts summed over jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 struct Moved {
-    /// Backups that ended well.
+    /// Successful backups.
     backups: u64,
-    /// Bytes of disks that were read, holes left out.
+    /// Bytes read from disks, without holes.
     bytes_read: u64,
-    /// Plaintext of chunks that were new.
+    /// Plaintext bytes of new chunks.
     bytes_new: u64,
-    /// All bytes put by jobs of every kind that say so: those that ended well. Of an attempt that failed nobody knows.
+    /// Bytes uploaded by successful jobs of any kind. Failed attempts report nothing.
     bytes_stored: u64,
 }
 
@@ -41,12 +38,12 @@ impl Moved {
         self.bytes_stored = self.bytes_stored.saturating_add(other.bytes_stored);
     }
 
-    /// How many times more was read than was new.
+    /// Bytes read per new byte.
     fn dedup(self) -> Option<f64> {
         ratio(self.bytes_read, self.bytes_new)
     }
 
-    /// How many times more was new than was put.
+    /// New bytes per uploaded byte.
     fn compression(self) -> Option<f64> {
         ratio(self.bytes_new, self.bytes_stored)
     }
@@ -56,17 +53,17 @@ fn ratio(of: u64, by: u64) -> Option<f64> {
     (by > 0 && of > 0).then(|| (of as f64 / by as f64 * 100.0).round() / 100.0)
 }
 
-/// What the newest cycle that frees space found in a store. Nothing is known before the first one, nor where the report is about some items.
+/// A store's usage at the last garbage collection. Unknown before the first run, and in a report that filters items.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 struct Space {
     bytes_in_store: Option<u64>,
-    /// That part of it which points need.
+    /// Live data.
     bytes_needed: Option<u64>,
-    /// That part of it which will be deleted.
+    /// Condemned data.
     bytes_struck: Option<u64>,
-    /// That part of `bytes_struck` which waits for a job.
+    /// The part of `bytes_struck` that a job blocks.
     bytes_waiting: Option<u64>,
-    /// Everything that cycles have deleted.
+    /// Deleted by all garbage collection runs.
     bytes_freed: Option<u64>,
 }
 
@@ -100,7 +97,7 @@ impl Space {
         }
     }
 
-    /// In the order of the grid.
+    /// In the order of the table's columns.
     fn all(self) -> [Option<u64>; 5] {
         [
             self.bytes_in_store,
@@ -118,20 +115,20 @@ struct VaultRow {
     url: String,
     region: Option<String>,
     items: u64,
-    /// Hidden ones too: they are in the store. Not known where the report is about some of its items.
+    /// Includes soft-deleted points. Unknown in a report that filters items.
     points: Option<u64>,
-    /// Sizes of the disks of its protected items, as their newest backups found them.
+    /// The disk sizes of protected items at their newest backups.
     bytes_logical: Option<u64>,
-    /// Protected items of which no backup is remembered that says how large they are.
+    /// Protected items whose size no retained backup job gives.
     items_of_unknown_size: u64,
-    /// All bytes put by finished jobs since the cluster has the vault; nothing is taken off for what was removed.
+    /// Bytes uploaded by finished jobs since the cluster has had the vault. Deletions are not subtracted.
     bytes_stored_ever: Option<u64>,
     /// In the window.
     #[serde(flatten)]
     moved: Moved,
     dedup_ratio: Option<f64>,
     compression_ratio: Option<f64>,
-    /// The days for computing growth: those days of the window for which jobs are known.
+    /// The basis of the growth rate: the window's days that the job history covers.
     days_counted: Option<f64>,
     bytes_stored_per_day: Option<u64>,
     bytes_stored_per_month: Option<u64>,
@@ -156,7 +153,7 @@ struct DayRow {
     day: String,
     #[serde(flatten)]
     moved: Moved,
-    /// By vault, those that stored something.
+    /// Uploaded bytes by vault, without vaults that have none.
     vaults: BTreeMap<String, u64>,
 }
 
@@ -171,36 +168,36 @@ struct Totals {
     moved: Moved,
     dedup_ratio: Option<f64>,
     compression_ratio: Option<f64>,
-    /// Of the vaults whose growth is known.
+    /// Sums the vaults whose growth is known.
     bytes_stored_per_day: Option<u64>,
     bytes_stored_per_month: Option<u64>,
-    /// Of the vault that is full first.
+    /// For the vault that fills up first.
     days_until_full: Option<u64>,
-    /// What `--capacity` said that the store of each vault holds.
+    /// The value of `--capacity`, which applies to each vault's store.
     capacity: Option<u64>,
-    /// Of the vaults where it is known.
+    /// Sums the vaults whose usage is known.
     #[serde(flatten)]
     space: Space,
 }
 
-/// The report.
+/// The capacity report. Its serialised form is the `--json` output.
 #[derive(Debug, Serialize)]
 pub struct Capacity {
     #[serde(flatten)]
     head: Head,
     totals: Totals,
-    /// By name.
+    /// Sorted by name.
     vaults: Vec<VaultRow>,
     days: Vec<DayRow>,
-    /// Those that stored most in the window first.
+    /// Sorted by bytes uploaded in the window, largest first.
     items: Vec<ItemRow>,
 }
 
 struct KnownVault {
     vault: v1::Vault,
-    /// Whether a node keeps its state: else manifests are all that tell of it.
+    /// Whether a node manages the vault. Otherwise its manifests are the only source.
     is_kept: bool,
-    /// When its oldest job began that is known, and whether that is its first one, which claims the vault.
+    /// When its oldest known job was created, and whether that is its first job, the claim.
     oldest: Option<(Timestamp, bool)>,
     moved: Moved,
     days: Vec<u64>,
@@ -209,28 +206,27 @@ struct KnownVault {
 struct KnownItem {
     name: String,
     vault: String,
-    /// Else only its points are left.
     protected: bool,
-    /// With when that was.
+    /// The size of the disks, and when it was measured.
     logical: Option<(Timestamp, u64)>,
     moved: Moved,
 }
 
-/// Vaults, then items, then jobs in any order.
+/// Aggregates vaults, then items, then jobs in any order.
 pub struct Fold {
     window: Window,
     capacity: Option<u64>,
     vaults: BTreeMap<String, KnownVault>,
     items: BTreeMap<String, KnownItem>,
     days: Vec<Moved>,
-    /// When the oldest job began that nodes remember.
+    /// The start of the nodes' job history.
     oldest: Option<Timestamp>,
-    /// Only jobs of these items count: the report is about some of a vault's only.
+    /// The report filters items, so only their jobs count.
     some_items: bool,
 }
 
 impl Fold {
-    /// An empty one. `some_items`: the report is about the items that it is told, and no other.
+    /// Starts a report. With `some_items`, only the jobs of added items count.
     pub fn new(window: Window, capacity: Option<u64>, some_items: bool) -> Self {
         Self {
             days: vec![Moved::default(); window.days().len()],
@@ -243,7 +239,7 @@ impl Fold {
         }
     }
 
-    /// A vault; `is_kept`: by a node, which knows what was ever put into it.
+    /// Adds a vault. `is_kept`: a node manages it, and so knows the total ever uploaded.
     pub fn vault(&mut self, vault: v1::Vault, is_kept: bool) {
         let known = KnownVault {
             is_kept,
@@ -255,7 +251,7 @@ impl Fold {
         self.vaults.insert(known.vault.name.clone(), known);
     }
 
-    /// An item.
+    /// Adds an item, after the vaults.
     pub fn item(&mut self, item: v1::Item) {
         let spec = item.spec.unwrap_or_default();
         let known = KnownItem {
@@ -268,7 +264,7 @@ impl Fold {
         self.items.insert(item.id, known);
     }
 
-    /// A job.
+    /// Adds a job, after the items.
     pub fn job(&mut self, job: &v1::Job) {
         if let Some(began) = read(&job.created) {
             let vault = self.vaults.get_mut(&job.vault);
@@ -280,12 +276,12 @@ impl Fold {
                 vault.oldest = Some(vault.oldest.map_or(this, |oldest| oldest.min(this)));
             }
         }
-        // What a cycle puts was in the store before.
+        // Garbage collection and replication upload no new data.
         let Some(ended) = read(&job.ended).filter(|_| !["sweep", "copy"].contains(&job.kind.as_str())) else {
             return;
         };
         let in_window = self.window.day(ended);
-        // Machines of one job each have numbers of their own.
+        // Each VM of a group backup has its own counts.
         let machines = job.machines.iter();
         let machines = machines.map(|machine| (machine.item_id.as_str(), machine.is_made, machine.counts));
         let mut parts: Vec<(&str, bool, Option<v1::JobCounts>)> = machines.collect();
@@ -325,8 +321,7 @@ impl Fold {
         self.days[day].add(moved);
     }
 
-    /// For how many days of the window a vault's jobs are known, if it is at least one. If the vault's first job is
-    /// forgotten, the vault is older than the remembered jobs.
+    /// The window's days that a vault's job history covers, if at least one. A vault whose first job is gone predates the history.
     fn days_counted(&self, vault: &KnownVault) -> Option<f64> {
         let known_since = match vault.oldest {
             Some((first, true)) => Some(first),
@@ -338,7 +333,7 @@ impl Fold {
         (seconds >= DAY).then(|| seconds as f64 / DAY as f64)
     }
 
-    /// All of it.
+    /// Builds the report.
     pub fn finish(self, head: Head) -> Capacity {
         let until_full = |stored: Option<u64>, per_day: Option<u64>| match self.capacity?.saturating_sub(stored?) {
             0 => Some(0),

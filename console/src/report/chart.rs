@@ -1,38 +1,37 @@
-//! Charts as SVG: bars by day, stacked by kind, and bars by name. Pure: it takes numbers, and returns a text.
+//! SVG charts for reports: stacked bars by day, and bars by name. Pure.
 //!
-//! Each chart has a title, a description of its numbers in a sentence, and a title for every bar. So people can read it
-//! without seeing it. Colours are classes, and the page's style sheet defines them for light and dark.
+//! Charts have titles and descriptions for screen readers. Colours are CSS classes, with light and dark variants.
 
 use std::fmt::Write as _;
 
 use crate::escape;
 
-/// Height of the part with bars, in units of the drawing.
+/// Height of the plot area, in SVG units.
 const PLOT_HEIGHT: f64 = 140.0;
-/// Left of it, for the numbers of the axis.
+/// Left margin, for the axis labels.
 const LEFT: f64 = 84.0;
-/// Right of it, for half of the last name.
+/// Right margin, for half of the last label.
 const RIGHT: f64 = 16.0;
-/// Width of a drawing by day, which has the page's width.
+/// Width of a daily chart, which spans the page.
 const WIDTH: f64 = 1100.0;
-/// Width of one by name, of which two stand side by side.
+/// Width of a chart by name. Two fit side by side.
 const HALF: f64 = 480.0;
-/// Most names below an axis: so many fit side by side.
+/// Most labels that fit on the x axis.
 const LABELS_MAX: usize = 16;
-/// A row of a chart by name.
+/// Row height in a chart by name.
 const ROW: f64 = 24.0;
-/// Where bars of a chart by name begin.
+/// Width of the name column.
 const NAMES: f64 = 186.0;
-/// Right of them, for their values.
+/// Width of the value column.
 const VALUES: f64 = 84.0;
-/// Characters of a name that fit, capital ones of the widest font that a page asks for.
+/// Characters that fit in the name column, assuming capitals in the page's widest font.
 const NAME_MAX: usize = 20;
 
-/// One kind of what is stacked.
+/// One layer of a stacked chart.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Series {
     pub(super) name: String,
-    /// Its class in the style sheet.
+    /// The CSS class.
     pub(super) class: &'static str,
     /// One value for each day.
     pub(super) values: Vec<u64>,
@@ -41,14 +40,13 @@ pub(super) struct Series {
 /// Bars by day, stacked by kind.
 #[derive(Debug, Clone)]
 pub(super) struct Days {
-    /// What it shows.
     pub(super) title: &'static str,
     pub(super) days: Vec<String>,
     /// From the bottom up.
     pub(super) series: Vec<Series>,
-    /// How a value is read.
+    /// Formats a value.
     pub(super) read: fn(u64) -> String,
-    /// Whether a step of the axis is a power of two: bytes.
+    /// Whether the axis uses powers of two, for bytes.
     pub(super) binary: bool,
 }
 
@@ -107,7 +105,7 @@ impl Days {
         format!("{} days: {}", self.days.len(), sums.join(", "))
     }
 
-    /// Draws it. `id` is its own on the page.
+    /// `id` must be unique on the page.
     pub(super) fn draw(&self, id: &str) -> String {
         let total = |day: usize| {
             let values = self.series.iter().map(|series| series.values[day]);
@@ -169,7 +167,7 @@ impl Days {
         text
     }
 
-    /// Which colour is what; empty where there is one only.
+    /// The legend; empty for a single series.
     pub(super) fn legend(&self) -> String {
         if self.series.len() < 2 {
             return String::new();
@@ -189,7 +187,7 @@ impl Days {
 }
 
 impl Bars {
-    /// Draws it. `id` is its own on the page.
+    /// `id` must be unique on the page.
     pub(super) fn draw(&self, id: &str) -> String {
         let most = self.rows.iter().map(|(_, value, _)| *value).max().unwrap_or(0).max(1);
         let said: Vec<String> = self
@@ -226,7 +224,7 @@ impl Bars {
     }
 }
 
-/// A name that fits, its middle left out where it does not: names of a fleet often differ at their ends.
+/// Shortens a name in the middle, because names in a fleet often differ at their ends.
 fn short(name: &str) -> String {
     if name.chars().map(cells).sum::<usize>() <= NAME_MAX {
         return name.to_owned();
@@ -237,7 +235,7 @@ fn short(name: &str) -> String {
     start.chain(['…']).chain(end.into_iter().rev()).collect()
 }
 
-/// Characters as long as there is room.
+/// Takes characters while they fit into `room` cells.
 fn up_to(chars: impl Iterator<Item = char>, mut room: usize) -> Vec<char> {
     let fits = |c| {
         room = room.checked_sub(cells(c))?;
@@ -246,7 +244,7 @@ fn up_to(chars: impl Iterator<Item = char>, mut room: usize) -> Vec<char> {
     chars.map_while(fits).collect()
 }
 
-/// How much room a character takes: from Hangul on nearly all are as wide as two Latin ones.
+/// A character's approximate width: from Hangul on, nearly all are twice as wide as Latin ones.
 fn cells(c: char) -> usize {
     if c < '\u{1100}' { 1 } else { 2 }
 }

@@ -3,7 +3,7 @@
 use super::page::Grid;
 use crate::escape;
 
-/// Draws it: the headings, then a line for each row.
+/// Renders a table: the header, then one line per row.
 pub fn draw(grid: &Grid) -> String {
     let mut text = String::new();
     let mut line = |fields: &mut dyn Iterator<Item = &str>| {

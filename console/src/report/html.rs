@@ -1,4 +1,4 @@
-//! Writes a report as one HTML file. It has no scripts and loads nothing. It works in light and dark, on paper, and for people who do not see it.
+//! Renders a report as one self-contained HTML file without scripts. It supports dark mode, printing and screen readers.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use tresor_vocabulary::human;
 use super::page::{Cell, Grid, Page, Section, Tone};
 use crate::escape;
 
-/// Rows of a table that a browser shows at once; all of them are in `--format csv` and `json`.
+/// Most rows per table. `--format csv` and `json` have all rows.
 const ROWS_MAX: usize = 2000;
 
 const STYLE: &str = include_str!("style.css");
@@ -22,7 +22,7 @@ fn class(tone: Tone) -> &'static str {
     }
 }
 
-/// Draws it.
+/// Renders the whole HTML document.
 pub fn draw(page: &Page) -> String {
     let mut text = String::with_capacity(64 << 10);
     let title = escape::html(page.title);
@@ -123,7 +123,7 @@ fn table(text: &mut String, grid: &Grid) {
         return;
     }
     let is_right: Vec<bool> = grid.columns.iter().map(|column| column.starts_with('>')).collect();
-    // A wide table scrolls in its own frame, which the keyboard reaches, too.
+    // A wide table scrolls in its own frame, which the keyboard can focus.
     let _ = write!(
         text,
         "<div class=\"frame\" tabindex=\"0\" role=\"region\" aria-label=\"{}\">\n<table>\n<thead><tr>",

@@ -1,8 +1,7 @@
-//! Reports: is everything safe, how much space does it take, and who did what? Pure: rows go in one by one, and a page comes out as text, CSV or HTML.
+//! The protection, capacity and audit reports. Pure.
 //!
-//! `protection`, `capacity` and `audit` add up rows as they arrive. So the memory depends on items and days, and not on
-//! points, jobs or entries. Each gives a value, which is the report's `--json`, and a [`page::Page`] of facts, charts
-//! and tables. `text`, `csv` and `html` draw any page.
+//! `protection`, `capacity` and `audit` aggregate rows as they arrive, so memory depends on items and days, not on points, jobs or entries.
+//! Each yields a value for `--json`, and a [`page::Page`] of key figures, charts and tables, which `text`, `csv` and `html` render.
 
 pub mod audit;
 pub mod capacity;
@@ -20,24 +19,24 @@ use serde::Serialize;
 
 use window::Window;
 
-/// What every report says of itself.
+/// The metadata that all reports share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Head {
-    /// Which one it is.
+    /// `protection`, `capacity` or `audit`.
     pub report: &'static str,
-    /// When it was made.
+    /// The creation time, in RFC 3339.
     pub made: String,
-    /// Of which cluster or home.
+    /// The cluster or home that supplied the data.
     pub source: String,
-    /// What it looks at.
+    /// The time that the report covers.
     pub window: Window,
-    /// Only of this vault.
+    /// The vault filter, if any.
     pub vault: Option<String>,
-    /// Only of items under this policy.
+    /// The policy filter, if any.
     pub policy: Option<String>,
-    /// Only of items with these labels, `KEY=VALUE`.
+    /// The label filters, as `KEY=VALUE`.
     pub labels: Vec<String>,
-    /// What a reader has to know to read the numbers right.
+    /// Caveats for reading the numbers.
     pub notes: Vec<String>,
 }
 
@@ -46,7 +45,7 @@ impl Head {
         self.vault.is_some() || self.policy.is_some() || !self.labels.is_empty()
     }
 
-    /// What it is about, in a line.
+    /// One line with source, window and filters.
     fn about(&self) -> String {
         let mut text = format!(
             "{}, {} to {}, made {}",
@@ -65,7 +64,6 @@ impl Head {
     }
 }
 
-/// A share as people read it; `unknown` where there is nothing to share.
 fn percent(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| part as f64 * 100.0 / whole as f64)
 }

@@ -2,32 +2,27 @@
 
 pub(super) use super::chart::{Bars, Days, Series};
 
-/// How a value is meant. Colour is never all that tells it: the word is there, too.
+/// A value's severity. Colour is never the only signal: the text says it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Tone {
     #[default]
     Plain,
-    /// As it should be.
     Good,
-    /// Somebody should look.
     Warn,
-    /// Somebody must act.
     Bad,
-    /// Not known, or of no weight.
+    /// Unknown or unimportant.
     Dim,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cell {
-    /// For people.
     pub(super) text: String,
-    /// For programs: bytes, seconds, RFC 3339; empty where it is not known.
+    /// The machine-readable value: bytes, seconds or RFC 3339; empty if unknown.
     pub(super) raw: String,
     pub(super) tone: Tone,
 }
 
 impl Cell {
-    /// A text, the same for both.
     pub(super) fn text(text: impl Into<String>) -> Self {
         let text = text.into();
         Self {
@@ -37,7 +32,7 @@ impl Cell {
         }
     }
 
-    /// A value and how people read it; none is not known.
+    /// A value with its formatter. None shows as `unknown`.
     pub(super) fn of<T: ToString + Clone>(value: Option<T>, shown: impl FnOnce(T) -> String) -> Self {
         match value {
             Some(value) => Self {
@@ -53,7 +48,7 @@ impl Cell {
         }
     }
 
-    /// A time, to the minute for people, in UTC.
+    /// A time, displayed to the minute in UTC.
     pub(super) fn time(time: &str) -> Self {
         let shown = time
             .get(..16)
@@ -65,7 +60,7 @@ impl Cell {
         }
     }
 
-    /// A time for people, to the minute, in a time zone and with its offset. In UTC without a zone.
+    /// A time, displayed to the minute in `zone` with its offset. Falls back to UTC.
     pub(super) fn time_in(time: &str, zone: &str) -> Self {
         let there = tresor_vocabulary::human::in_zone(time, zone);
         // `2026-11-23T03:00:00+01:00`
@@ -87,24 +82,23 @@ impl Cell {
     }
 }
 
-/// A table.
+/// A table of a report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grid {
-    /// By which `--table` means it.
+    /// The name that `--table` selects.
     pub name: &'static str,
     pub(super) heading: &'static str,
-    /// What its numbers count, where that is not plain.
     pub(super) note: Option<String>,
-    /// Headings of columns; numbers to the right where one starts with `>`.
+    /// Column headings. A leading `>` aligns the column to the right.
     pub(super) columns: Vec<&'static str>,
-    /// As many cells each as there are columns.
+    /// Each row has one cell per column.
     pub(super) rows: Vec<Vec<Cell>>,
-    /// Rows that are not here.
+    /// The number of omitted rows.
     pub(super) left_out: u64,
 }
 
 impl Grid {
-    /// One that needs no note, with all its rows. `columns`: their headings, with `, ` between them.
+    /// A complete table without a note. `columns` are the headings, separated by `, `.
     pub(super) fn new(
         name: &'static str,
         heading: &'static str,
@@ -127,32 +121,31 @@ pub(super) enum Section {
     Days(Days),
     Bars(Bars),
     Grid(Grid),
-    /// The numbers of a chart, folded away where it is drawn.
+    /// A chart's data table, collapsed below the chart.
     Numbers(Grid),
 }
 
 impl Section {
-    /// Values with their names and classes.
     pub(super) fn bars(title: &'static str, rows: Vec<(String, u64, &'static str)>, read: fn(u64) -> String) -> Self {
         Self::Bars(Bars { title, rows, read })
     }
 }
 
-/// A report as it is shown.
+/// A report that is laid out for rendering.
 #[derive(Debug, Clone)]
 pub struct Page {
     pub(super) title: &'static str,
-    /// The answer, in a sentence.
+    /// The one-sentence summary.
     pub(super) answer: (String, Tone),
     pub(super) about: String,
     pub(super) notes: Vec<String>,
-    /// The numbers that matter most: name, value.
+    /// Key figures: name and value.
     pub(super) facts: Vec<(&'static str, Cell)>,
     pub(super) sections: Vec<Section>,
 }
 
 impl Page {
-    /// Its tables, those of charts too.
+    /// All tables, including the data tables of charts.
     pub fn grids(&self) -> impl Iterator<Item = &Grid> {
         self.sections.iter().filter_map(|section| match section {
             Section::Grid(grid) | Section::Numbers(grid) => Some(grid),

@@ -1,6 +1,4 @@
-//! The protection report: is every machine safe?
-//!
-//! This file finds the answer from items, points and jobs, and `layout` makes a page of it.
+//! The protection report: does every item meet its policy? This file aggregates items, points and jobs, and `layout` builds the page.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +12,7 @@ use super::{Head, percent};
 
 mod layout;
 
-/// States of items, as `tresor status` and the metrics have them: what is worst first, with the class of its bar.
+/// Item states as in `tresor status` and the metrics, worst first, each with its bar's CSS class.
 const STATES: [(&str, &str, Tone); 7] = [
     ("damaged", "worst", Tone::Bad),
     ("failing", "bad", Tone::Bad),
@@ -24,10 +22,10 @@ const STATES: [(&str, &str, Tone); 7] = [
     (UNPROTECTED, "five", Tone::Dim),
     ("ok", "good", Tone::Good),
 ];
-/// The state of an item of which only points are left. Retention keeps the last of them, so it stays in the report until somebody removes it.
+/// An unprotected item keeps its last point, so it stays in the report until that point is removed.
 const UNPROTECTED: &str = "unprotected";
 const HOUR: u64 = 3600;
-/// Upper ends of the distribution of RPOs, seconds. A daily backup takes its while, so that its points are a little over a day apart.
+/// Upper bounds of the RPO histogram, in seconds. Daily points can be a little over a day apart, because backups take time.
 const RPO_STEPS: [(u64, &str); 7] = [
     (HOUR, "up to 1 h"),
     (4 * HOUR, "up to 4 h"),
@@ -38,7 +36,6 @@ const RPO_STEPS: [(u64, &str); 7] = [
     (u64::MAX, "longer"),
 ];
 
-/// What became of jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 struct Outcomes {
     done: u64,
@@ -56,7 +53,7 @@ impl Outcomes {
         }
     }
 
-    /// Of those that were not cancelled, how many were done.
+    /// The success rate, without cancelled jobs.
     fn success(self) -> Option<f64> {
         percent(self.done, self.done + self.failed)
     }
@@ -72,13 +69,13 @@ struct ItemRow {
     newest_time: Option<String>,
     newest_age_seconds: Option<u64>,
     consistency: Option<String>,
-    /// Damage was found under its newest point.
+    /// The newest point is damaged.
     harmed: bool,
     next_due: Option<String>,
     late_since: Option<String>,
     late_by_seconds: Option<u64>,
     last_success: Option<String>,
-    /// Of the newest backup job that ended.
+    /// The newest backup job that has ended.
     last_job: Option<u64>,
     last_outcome: Option<String>,
     last_error: Option<String>,
@@ -87,7 +84,7 @@ struct ItemRow {
     success_percent: Option<f64>,
     /// The longest time in the window without a newer point. None for an item that is no longer protected, because it would only grow.
     rpo_seconds: Option<u64>,
-    /// Of its policy: people are told times by its clocks.
+    /// The policy's time zone, for display.
     #[serde(skip)]
     zone: String,
 }
@@ -119,49 +116,48 @@ struct DayRow {
 
 #[derive(Debug, Serialize)]
 struct RpoRow {
-    /// None: longer than all before.
+    /// None for the last, unbounded bucket.
     up_to_seconds: Option<u64>,
     items: u64,
 }
 
-/// The report.
+/// The protection report. Its serialised form is the `--json` output.
 #[derive(Debug, Serialize)]
 pub struct Protection {
     #[serde(flatten)]
     head: Head,
     totals: Totals,
     days: Vec<DayRow>,
-    /// Of protected items.
+    /// The RPO histogram of protected items.
     rpo: Vec<RpoRow>,
-    /// Protected ones of which it is not known.
+    /// Protected items with an unknown RPO.
     items_without_rpo: u64,
-    /// Vaults that could not be read: what is in them is nowhere here.
+    /// Vaults that could not be read. The report lacks their items.
     vaults_unread: Vec<String>,
-    /// The verdicts on vaults that are not safe, each after its name.
+    /// The name and verdict of each unsafe vault.
     vaults_unsafe: Vec<String>,
-    /// What is worst first, then by name.
+    /// Worst first, then by name.
     items: Vec<ItemRow>,
 }
 
-/// What is known of an item so far.
 #[derive(Default)]
 struct Known {
     item: v1::Item,
     points: u64,
     consistency: Option<String>,
     harmed: bool,
-    /// When points in the window were made, seconds.
+    /// Times of the points in the window, in Unix seconds.
     made: Vec<i64>,
-    /// The newest point from before it.
+    /// The time of the newest point before the window.
     before: Option<i64>,
     jobs: Outcomes,
     last: Option<(Timestamp, u64, String, String)>,
 }
 
-/// Items, then points and jobs of them in any order.
+/// Aggregates items, then their points and jobs in any order.
 pub struct Fold {
     window: Window,
-    /// Ages and lateness are as of then.
+    /// The reference time for ages and lateness.
     now: Timestamp,
     items: BTreeMap<String, Known>,
     days: Vec<Outcomes>,
@@ -197,7 +193,7 @@ impl Known {
 }
 
 impl Fold {
-    /// An empty one.
+    /// Starts a report. Ages and lateness are relative to `now`.
     pub fn new(window: Window, now: Timestamp) -> Self {
         Self {
             days: vec![Outcomes::default(); window.days().len()],
@@ -209,19 +205,19 @@ impl Fold {
         }
     }
 
-    /// Takes the cluster's verdict on a vault.
+    /// Records the cluster's verdict on a vault.
     pub fn vault(&mut self, vault: &v1::Vault) {
         let verdict = vault.verdict.as_ref().filter(|verdict| verdict.state != "safe");
         self.vaults_unsafe
             .extend(verdict.map(|verdict| format!("In vault {}, {}", vault.name, verdict.summary)));
     }
 
-    /// A vault that could not be read.
+    /// Records a vault that could not be read.
     pub fn unread(&mut self, vault: String) {
         self.vaults_unread.push(vault);
     }
 
-    /// An item that the report is about.
+    /// Adds an item. The report ignores points and jobs of other items.
     pub fn item(&mut self, item: v1::Item) {
         let known = Known {
             item,
@@ -230,7 +226,7 @@ impl Fold {
         self.items.insert(known.item.id.clone(), known);
     }
 
-    /// A point, also a hidden one: that it was there counts.
+    /// Adds a point. Soft-deleted points count towards the RPO, too.
     pub fn point(&mut self, point: &v1::Point) {
         let window = self.window;
         let Some(known) = self.items.get_mut(&point.item) else {
@@ -246,7 +242,7 @@ impl Fold {
         }
     }
 
-    /// A job.
+    /// Adds a job. Only ended backups count.
     pub fn job(&mut self, job: v1::Job) {
         let window = self.window;
         let Some(ended) = read(&job.ended).filter(|_| job.kind == "backup") else {
@@ -254,7 +250,7 @@ impl Fold {
         };
         let begun = |attempt: Option<&v1::Attempt>| attempt.and_then(|attempt| read(&attempt.started)).unwrap_or(ended);
         let (first, last) = (begun(job.attempts.first()), begun(job.attempts.last()));
-        // A machine may have had its point in an earlier attempt than the others of its job, whatever became of them.
+        // In a group backup, a VM may have got its point in an earlier attempt, even if the job failed later.
         let machines = job.machines.into_iter().map(|machine| match machine.is_made {
             true => (machine.item_id, first, String::from("done"), String::new()),
             false => (machine.item_id, last, job.state.clone(), job.why.clone()),
@@ -281,7 +277,7 @@ impl Fold {
         }
     }
 
-    /// All of it.
+    /// Builds the report.
     pub fn finish(self, head: Head) -> Protection {
         let window = self.window;
         let days = window.days().into_iter().zip(self.days);
@@ -321,8 +317,8 @@ impl Fold {
 }
 
 impl Protection {
-    /// Whether all items are known, something is protected, all that is protected is as its policy wants, and nothing is damaged. A report without any
-    /// item says nothing good: a filter may be mistyped.
+    /// Whether all vaults were read, all protected items meet their policies, and nothing is damaged.
+    /// A report without protected items fails, because a filter may be mistyped.
     pub fn is_well(&self) -> bool {
         let totals = &self.totals;
         self.vaults_unread.is_empty()
@@ -348,7 +344,7 @@ fn rank(state: &str) -> usize {
 
 fn row(mut known: Known, window: Window, now: Timestamp) -> ItemRow {
     let rpo_seconds = known.rpo(window).filter(|_| known.item.state != UNPROTECTED);
-    // This machine's clock may be behind, so points in the future count as new.
+    // This host's clock may be behind, so points in the future count as new.
     let seconds_since = |time: &str| Some(now.duration_since(read(time)?).as_secs().max(0).unsigned_abs());
     let item = known.item;
     let spec = item.spec.unwrap_or_default();

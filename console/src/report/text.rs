@@ -1,9 +1,9 @@
-//! Draws a report for a terminal: the answer, facts, and the main table.
+//! Renders a report for a terminal: summary, key figures, tables and notes.
 
 use super::page::{Grid, Page, Section};
 use tresor_vocabulary::human::{self, Table};
 
-/// Draws it; of each table as many rows as `most`.
+/// Renders a page with at most `most` rows per table.
 pub fn draw(page: &Page, most: usize) -> String {
     let mut text = format!("{}\n{}\n\n", human::plain(&page.answer.0), human::plain(&page.about));
     let facts: Vec<(&str, String)> = page

@@ -1,23 +1,22 @@
-//! The time that a report covers: whole days in UTC, and moments in them. Pure.
+//! The time window of a report, and its days in UTC. Pure.
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Serialize, Serializer};
 
-/// Days that a report looks at if nobody says more.
 pub(super) const DAYS_DEFAULT: u32 = 30;
-/// Most days: a year and a day, so that a chart's bars can be told apart.
+/// A year and a day, so that a chart's bars stay distinguishable.
 pub(super) const DAYS_MAX: i64 = 366;
-/// Seconds of a day.
+/// Seconds per day.
 pub(super) const DAY: i64 = 86_400;
 
-/// From when to when, to the second.
+/// A time range, to the second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Window {
-    /// The first moment in it.
+    /// The inclusive start.
     pub since: Timestamp,
-    /// The first moment after it.
+    /// The exclusive end.
     pub until: Timestamp,
 }
 
@@ -31,12 +30,12 @@ fn whole(at: Timestamp) -> Timestamp {
     Timestamp::from_second(at.as_second()).unwrap_or(at)
 }
 
-/// The end of the second that a moment is in: what has just ended is before it.
+/// Rounds up to a whole second, so that a window includes events that have just ended.
 pub fn end_of_second(at: Timestamp) -> Timestamp {
     whole(at.checked_add(SignedDuration::from_nanos(999_999_999)).unwrap_or(at))
 }
 
-/// A date, which is its first moment in UTC, or a time with its zone.
+/// Parses a date as midnight UTC, or an RFC 3339 time.
 fn moment(text: &str) -> Result<Timestamp, String> {
     if let Ok(time) = text.parse::<Timestamp>() {
         return Ok(whole(time));
@@ -50,7 +49,7 @@ fn moment(text: &str) -> Result<Timestamp, String> {
 }
 
 impl Window {
-    /// What was asked for: `since` wins over `days`, which count back from the end; the end is now if nobody says another.
+    /// Builds a window. `since` overrides `days`, which count back from the end. `until` defaults to `now`.
     pub fn new(since: Option<&str>, until: Option<&str>, days: Option<u32>, now: Timestamp) -> Result<Self, String> {
         let now = end_of_second(now);
         let until = until.map_or(Ok(now), moment)?.min(now);
@@ -78,14 +77,14 @@ impl Window {
         self.since <= at && at < self.until
     }
 
-    /// The number of its day, from 0; none for a moment outside.
+    /// The index of a time's day; none outside the window.
     pub(super) fn day(self, at: Timestamp) -> Option<usize> {
         let first = self.since.as_second().div_euclid(DAY);
         self.has(at)
             .then(|| usize::try_from(at.as_second().div_euclid(DAY) - first).unwrap_or_default())
     }
 
-    /// Its days, the first and the last of them maybe not whole: `2026-11-22`.
+    /// The window's dates, such as `2026-11-22`. The first and last day may be partial.
     pub(super) fn days(self) -> Vec<String> {
         let first = self.since.as_second().div_euclid(DAY);
         let last = (self.until.as_second() - 1).div_euclid(DAY);
@@ -97,7 +96,7 @@ impl Window {
     }
 }
 
-/// A time of the wire; none where there is none.
+/// Parses a timestamp from the API; none if it is empty or invalid.
 pub fn read(time: &str) -> Option<Timestamp> {
     time.parse().ok()
 }

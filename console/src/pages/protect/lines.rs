@@ -1,17 +1,16 @@
-//! Reads disks that somebody has pasted, one a line. Pure.
+//! Parses a pasted list of disks, one per line. Pure.
 
 use std::collections::BTreeMap;
 
 use tresor_proto::v1::{AdminDisk, ItemSpec};
 
-/// A line that names no disk, and what is wrong with it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Wrong {
     pub(super) line: usize,
     pub(super) why: String,
 }
 
-/// The name of a disk's file, without its ending.
+/// A file's name without its extension.
 fn stem(path: &str) -> &str {
     let file = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     match file.rsplit_once('.') {
@@ -20,7 +19,7 @@ fn stem(path: &str) -> &str {
     }
 }
 
-/// `HOST:/PATH` in two parts; the host may be missing.
+/// Splits `HOST:/PATH`. The host is optional.
 fn place(text: &str) -> Option<(&str, &str)> {
     let is_host = |host: &str| {
         let mut letters = host.chars();
@@ -33,9 +32,9 @@ fn place(text: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Items of lines such as `kvm-7:/vm/web.qcow2` or `web=kvm-7:/vm/data.img`. Lines with one name are the disks of one item.
+/// Parses lines such as `kvm-7:/vm/web.qcow2` or `web=kvm-7:/vm/data.img`. Lines with the same name form one item.
 ///
-/// `needs_host`: a path without a host could be a disk of any. ◆ Then backups of one item would take turns with the disks of several machines.
+/// `needs_host` refuses a path without a host. ◆ Otherwise one item's backups could alternate between the disks of different hosts.
 pub(super) fn read(text: &str, needs_host: bool) -> Result<Vec<ItemSpec>, Wrong> {
     let mut items: Vec<ItemSpec> = Vec::new();
     let mut named: BTreeMap<String, usize> = BTreeMap::new();

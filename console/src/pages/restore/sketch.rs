@@ -1,4 +1,4 @@
-//! What a restore would do, in the words of the page. Pure.
+//! Turns a restore plan into display text. Pure.
 
 use tresor_proto::v1;
 use tresor_vocabulary::human;
@@ -9,15 +9,15 @@ use crate::pages::items::host_of;
 use crate::reply::Trouble;
 use crate::words::many;
 
-/// What will happen, line by line. Empty lines are left out: nobody knows yet.
+/// The lines of the plan. The template omits empty ones, which are not known yet.
 #[derive(Debug, Default)]
 pub(in crate::pages) struct Sketch {
-    /// A worker has looked at the target.
+    /// A worker has inspected the target.
     pub(super) is_looked: bool,
     pub(super) reads: String,
     pub(super) writes: String,
     pub(super) files: Vec<String>,
-    /// What is there now, and goes.
+    /// The existing data that the restore overwrites.
     pub(super) replaces: String,
     pub(super) loses: String,
     pub(super) takes: String,
@@ -29,7 +29,6 @@ pub(in crate::pages) struct Sketch {
     pub(super) commands: Vec<String>,
 }
 
-/// What is restored, and from what.
 #[derive(Clone, Copy)]
 pub(super) struct Of<'r> {
     pub(super) way: Way,
@@ -38,7 +37,7 @@ pub(super) struct Of<'r> {
     pub(super) requests: &'r [v1::StartRestoreRequest],
 }
 
-/// The plans of several disks as one.
+/// Merges the plans of several disks.
 pub(super) fn joined(plans: Vec<v1::RestorePlan>) -> v1::RestorePlan {
     plans.into_iter().fold(v1::RestorePlan::default(), |mut all, plan| {
         all.disks.extend(plan.disks);
@@ -51,7 +50,7 @@ pub(super) fn joined(plans: Vec<v1::RestorePlan>) -> v1::RestorePlan {
     })
 }
 
-/// Why nobody can say what would happen, as a plan that says so. Else the trouble itself.
+/// Turns a refusal into a plan that shows it. Other errors pass through.
 pub(in crate::pages) fn refusal(trouble: Trouble) -> Result<v1::RestorePlan, Trouble> {
     let (refused, hint) = match trouble {
         Trouble::Refused { message, hint, .. } => (message, hint),
@@ -101,7 +100,7 @@ fn then(of: Of<'_>, host: &str) -> String {
     }
 }
 
-/// `plan`: what a worker said who looked; none: nobody did yet.
+/// `plan` is none until a worker has inspected the target.
 pub(super) fn sketch(of: Of<'_>, plan: Option<&v1::RestorePlan>, clock: &Clock) -> Sketch {
     let spec = of.item.spec.clone().unwrap_or_default();
     let host = of.requests.first().map_or("", |request| request.host.as_str());

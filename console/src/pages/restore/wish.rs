@@ -1,4 +1,4 @@
-//! What a form asks to be restored, as requests to the cluster. Pure.
+//! Turns the restore form into requests to the cluster. Pure.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use tresor_vocabulary::targets::{IMAGES, folder_name};
 use crate::ask::Fields;
 use crate::reply::Trouble;
 
-/// Where the disks come back.
+/// The restore mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::pages) enum Way {
-    /// As new files, beside what is there.
+    /// To new disk files.
     Files,
-    /// As a new virtual machine.
+    /// To a new VM.
     Machine,
-    /// In place of what the item has now.
+    /// Overwrites the item's disks or VM.
     Over,
 }
 
@@ -31,37 +31,34 @@ impl Way {
     }
 }
 
-/// What somebody wants, whatever the item.
+/// The restore form's options, independent of the item.
 #[derive(Debug, Clone)]
 pub(in crate::pages) struct Wish {
     pub(in crate::pages) way: Way,
     /// One disk by its name; empty: all.
     disk: String,
-    /// The folder of the new disks; empty: the item's own choice.
+    /// The target directory; empty: the item's default.
     folder: String,
     format: String,
-    /// Of the new machine; empty: as the item.
+    /// The new VM's name; empty: the item's name.
     name: String,
     same_identity: bool,
-    /// "end": the machine starts when it is complete. "now": at once. Else nobody starts it.
+    /// "end" starts the VM after the restore, and "now" at once (instant recovery). Any other value leaves it off.
     start: String,
     networks: BTreeMap<String, String>,
 }
 
-/// Whether an item is a virtual machine, and not some disks.
 pub(in crate::pages) fn is_machine(item: &v1::Item) -> bool {
     item.spec.as_ref().is_some_and(|spec| spec.machine.is_some())
 }
 
-/// What is usual for an item.
 pub(in crate::pages) fn usual_way(item: &v1::Item) -> Way {
     if is_machine(item) { Way::Machine } else { Way::Files }
 }
 
-/// Where new disks of an item go if nobody says otherwise: into a folder beside those that it has.
+/// The default target directory: `name`, next to the item's disks. `name` is the item's name, or that of the new VM.
 ///
-/// `name`: how they are called, which is the name of a new machine. ◆ A restore in place of the old machine writes into the folder with the old name, so the
-/// disks of no other machine may be there.
+/// ◆ A restore over the original VM writes into the directory with the original name, so no other VM's disks may be there.
 pub(in crate::pages) fn usual_folder(item: &v1::Item, name: &str) -> String {
     let spec = item.spec.clone().unwrap_or_default();
     let own = spec.disks.first().and_then(|disk| disk.path.rsplit_once('/'));
@@ -85,7 +82,7 @@ fn networks(text: &str) -> Result<BTreeMap<String, String>, Trouble> {
 }
 
 impl Wish {
-    /// `usual`: where the disks come back if the form does not say.
+    /// `usual` is the default mode.
     pub(in crate::pages) fn read(fields: &Fields, usual: Way) -> Result<Self, Trouble> {
         let text = |name: &str| fields.get(name).trim().to_owned();
         let way = [Way::Files, Way::Machine, Way::Over]
@@ -98,7 +95,7 @@ impl Wish {
         };
         Ok(Self {
             way: match way.unwrap_or(usual) {
-                // One disk makes no machine.
+                // A single disk cannot become a VM.
                 Way::Machine if !disk.is_empty() => Way::Files,
                 way => way,
             },
@@ -112,7 +109,7 @@ impl Wish {
         })
     }
 
-    /// The same for one of many items: each becomes a machine of its own name, or files, in a folder of its own. Nothing is replaced.
+    /// Adapts the options to one item of a bulk restore. The item keeps its name, gets its own directory, and overwrites nothing.
     pub(in crate::pages) fn for_one_of_many(&self, item: &v1::Item) -> Self {
         let name = item.spec.as_ref().map_or("", |spec| spec.name.as_str());
         Self {
@@ -130,7 +127,7 @@ impl Wish {
         }
     }
 
-    /// The folder of new disks, which ends with a slash.
+    /// The target directory, with a trailing slash.
     fn folder(&self, item: &v1::Item) -> String {
         let old = item.spec.as_ref().map_or("", |spec| spec.name.as_str());
         match (self.folder.trim_end_matches('/'), self.name.as_str()) {
@@ -140,7 +137,7 @@ impl Wish {
         }
     }
 
-    /// One request, or one for each disk that is written in place. `host`: where it writes, which is where the item's own disks are if they are replaced.
+    /// Builds one request, or one per disk for an in-place restore. `host` is the target, and must be the item's own host when overwriting.
     pub(in crate::pages) fn requests(
         &self,
         point: &str,
@@ -225,7 +222,7 @@ impl Wish {
     }
 }
 
-/// The command that does the same. `point`: how somebody would name it.
+/// The equivalent command line. `point` is the argument that names the point.
 pub(in crate::pages) fn command(request: &v1::StartRestoreRequest, point: &str) -> String {
     let place = format!("{}:{}", request.host, request.path);
     let mut command = format!("tresor restore {} --to {}", shell::word(point), shell::word(&place));

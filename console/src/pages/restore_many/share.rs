@@ -1,15 +1,14 @@
-//! Shares items out over hosts. Pure.
+//! Distributes items over target hosts. Pure.
 
-/// A host that can take items.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) name: String,
-    /// Bytes that are free where the disks go; none: nobody has looked.
+    /// Free bytes in the target directory; none if unknown.
     pub(super) free: Option<u64>,
 }
 
 impl Target {
-    /// As a field of a form.
+    /// Encodes the target as a form field.
     pub(super) fn text(&self) -> String {
         match self.free {
             Some(free) => format!("{free} {}", self.name),
@@ -26,8 +25,8 @@ impl Target {
     }
 }
 
-/// A host for each item, in their order. `needs` are the sizes of the items, 0 where nobody knows. Each host gets as many items as the others, as long as it has
-/// room. Where none has, the one that has taken least gets the item, and its worker says what is lacking.
+/// Assigns a host to each item, in order. `needs` are the items' sizes, 0 if unknown. Item counts are balanced among hosts with enough space.
+/// If no host has space, the one with the fewest assigned bytes gets the item, and its worker reports the shortage.
 pub(super) fn share_out<'t>(needs: &[u64], targets: &'t [Target]) -> Vec<&'t str> {
     let mut taken: Vec<(usize, u64)> = vec![(0, 0); targets.len()];
     let mut places = Vec::with_capacity(needs.len());

@@ -1,4 +1,4 @@
-//! The page of the capacity report: its answer in a sentence, and its facts, notes, charts and tables.
+//! Lays out the capacity report: summary, key figures, notes, charts and tables.
 
 use tresor_vocabulary::human;
 
@@ -8,7 +8,7 @@ use crate::report::page::{Cell, Days, Grid, Page, Section, Series, Tone};
 
 /// Items in the charts of the largest and of the fastest growing.
 const TOP: usize = 10;
-/// Vaults with a colour of their own in the chart by day; those beyond share one.
+/// Vaults with their own colour in the daily chart. The rest share one.
 const VAULTS_SHOWN: usize = 4;
 const CLASSES: [&str; VAULTS_SHOWN] = ["one", "two", "three", "four"];
 
@@ -40,7 +40,7 @@ impl Capacity {
                 let (left, capacity, vault) = (days(left), human::size(capacity), &first.vault);
                 match first.space.bytes_in_store {
                     None => format!("; {left} until vault {vault} has received {capacity}"),
-                    // What cycles free until then makes it later.
+                    // "At least", because garbage collection may free space until then.
                     Some(_) => format!("; at least {left} until vault {vault} contains {capacity}"),
                 }
             }
@@ -52,7 +52,7 @@ impl Capacity {
         )
     }
 
-    /// Lays it out.
+    /// Lays out the report for rendering.
     pub fn page(&self) -> Page {
         let totals = &self.totals;
         let mut facts = vec![
@@ -116,7 +116,7 @@ impl Capacity {
         notes
     }
 
-    /// Stored bytes by day, the vaults that stored most with a colour each.
+    /// Uploaded bytes by day, stacked by vault.
     fn by_day(&self) -> Days {
         let mut largest: Vec<&VaultRow> = self.vaults.iter().collect();
         largest.sort_by(|a, b| {

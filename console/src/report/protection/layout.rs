@@ -1,11 +1,11 @@
-//! The page of the protection report: its answer in a sentence, and its facts, charts and tables.
+//! Lays out the protection report: summary, key figures, charts and tables.
 
 use tresor_vocabulary::human;
 
 use super::{DayRow, ItemRow, Outcomes, Protection, RPO_STEPS, STATES, rank};
 use crate::report::page::{Cell, Days, Grid, Page, Section, Series, Tone};
 
-/// A span in its largest whole unit, as people say it: `7 h`, `3 d`.
+/// Formats a duration in one unit: `7 h`, `3 d`.
 fn span(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds} s"),
@@ -65,7 +65,7 @@ impl Protection {
         }
     }
 
-    /// Lays it out.
+    /// Lays out the report for rendering.
     pub fn page(&self) -> Page {
         let totals = &self.totals;
         let bad = |count: u64, tone| Cell::count(count).meant(if count > 0 { tone } else { Tone::Plain });
@@ -217,7 +217,7 @@ fn item_cells(item: &ItemRow) -> Vec<Cell> {
     ]
 }
 
-/// The numbers of a chart by name.
+/// The data table of a chart by name.
 fn numbers(
     name: &'static str,
     heading: &'static str,
