@@ -6,12 +6,11 @@
 //! # Where to start
 //!
 //! **Writing begins in `vault/writer.rs`**, with [`vault::PackWriter`]: it takes compressed frames, fills packs with
-//! them, puts the packs, and tells the index. Reading begins in `vault/reader.rs`, with [`vault::VaultReader`].
+//! them, uploads the packs, and updates the index. Reading begins in `vault/reader.rs`, with [`vault::VaultReader`].
 //!
-//! To learn the words first, read [`ids`] and [`bounds`]. Then follow a byte into the store: [`chunk`] cuts and names
-//! it, [`seal`] compresses and encrypts it, [`pack`] is the object that it lies in, [`recipe`] says to which disk it
-//! belongs, and [`manifest`] makes disks a point. [`index`] remembers where it is, and [`backend`] is the store.
-//! [`sweep`] frees the space of what no point needs any more. [`copy`] brings a vault to other stores.
+//! To learn the terms first, read [`ids`] and [`bounds`]. Then follow a byte into the store. [`chunk`] cuts and hashes it, [`seal`] compresses
+//! and encrypts it, and [`pack`] is the object that holds it. [`recipe`] maps it to a disk, and [`manifest`] groups disks into a recovery point.
+//! [`index`] records its location, and [`backend`] is the store. [`sweep`] is garbage collection, and [`copy`] replicates a vault to other stores.
 //!
 //! # Design choices
 //!
@@ -20,9 +19,9 @@
 //! - **Tresor has its own `file://` store.** The one of `object_store` syncs only directories that it made itself, and leaves temporary
 //!   files behind. On a local disk, unthrottled packs bypass the page cache, so they evict no data of VMs. Calls to a lost share hang, so
 //!   they have their own threads, and a directory has a minute to open.
-//! - **Small objects use zstd level 3, and data level 1.** Small objects are few, while data limits the speed.
-//! - **Every key slot is an X25519 recipient.** So whoever opens the vault can wrap new keys for every slot, and a rotation leaves none out.
-//! - **A throttle's slice has 4 KiB to 256 KiB.** It passes the limits of its job, worker and store.
+//! - **Small objects use zstd level 3, and data level 1.** Small objects are few, while data compression limits throughput.
+//! - **Every key slot is an X25519 recipient.** So a holder of all keys can wrap new keys for every slot, and a rotation leaves none out.
+//! - **Throttled data is sent in slices of 4 KiB to 256 KiB.** Each slice passes the limits of its job, worker and store.
 //!
 //! # Example
 #![doc = "```"]

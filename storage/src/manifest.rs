@@ -15,34 +15,34 @@ use prost::Message;
 use tresor_vocabulary::consistency::Consistency;
 
 const VERSION: u32 = 1;
-/// Disks of one point.
+/// Maximum disks per point.
 const DISKS_MAX: usize = 1024;
-/// Parts of files of one point: half a gigabyte of them.
+/// Maximum attachment parts per point, half a gigabyte in total.
 const ATTACHMENTS_MAX: usize = 4096;
 
 /// One disk of a point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManifestDisk {
-    /// Its name in the item.
+    /// The disk's name within the item.
     pub name: String,
-    /// What it consists of, with its size.
+    /// The root of the disk's recipe, with the disk's size.
     pub root: Root,
     /// "file", "block device", "nbd".
     pub source_kind: String,
     /// "raw", "qcow2", …
     pub source_format: String,
-    /// Bytes of a logical sector as the guest sees it, if the image or the machine said so. Partition tables count in sectors.
+    /// Logical sector size as the guest sees it, if the image or the VM reports it. Partition tables count in sectors.
     pub sector_size: Option<u32>,
 }
 
-/// A part of a small file that is kept with a point, such as the definition of its machine. Parts of one file have one name, and come in order.
+/// One part of a small file stored with a point, such as the VM's definition. Parts of one file share a name, and come in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachment {
     /// The file's name.
     pub name: String,
-    /// The chunk with the part, filled up with zeros.
+    /// The chunk that holds the part, padded with zeros.
     pub id: ChunkId,
-    /// Where it lies.
+    /// The chunk's location when the manifest was written.
     pub hint: Location,
     /// Bytes of the part.
     pub size: u64,
@@ -51,37 +51,37 @@ pub struct Attachment {
 /// One recovery point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
-    /// Its vault.
+    /// The vault that holds the point.
     pub vault: VaultId,
-    /// Its item.
+    /// The item that was backed up.
     pub item: ItemId,
-    /// The item's name then.
+    /// The item's name at the time of the backup.
     pub item_name: String,
-    /// The point.
+    /// The id of this recovery point.
     pub point: PointId,
-    /// Who wrote it.
+    /// The writer of the manifest.
     pub writer: Writer,
-    /// The point that it was read against.
+    /// The point that this incremental backup was compared with.
     pub parent: Option<PointId>,
     /// When reading began, RFC 3339 in UTC.
     pub time: String,
-    /// Until when it is to be kept whatever the policy says, RFC 3339.
+    /// The time until which the point is kept regardless of retention, RFC 3339.
     pub keep_until: Option<String>,
-    /// What was reached.
+    /// The consistency level that the backup reached.
     pub consistency: Consistency,
-    /// Why not more.
+    /// Why the backup reached no higher consistency level.
     pub consistency_reason: String,
     /// The images were in use or changed while they were read, as allowed.
     pub live: bool,
-    /// Its disks.
+    /// The disks in this point.
     pub disks: Vec<ManifestDisk>,
-    /// Small files that belong to it.
+    /// Parts of the small files stored with the point.
     pub attachments: Vec<Attachment>,
     /// Bytes read, holes left out.
     pub bytes_read: u64,
-    /// Plaintext of new chunks.
+    /// Plaintext bytes of new chunks.
     pub bytes_new: u64,
-    /// Bytes put, as far as known when the manifest was written (packs and segments).
+    /// Bytes of packs and index segments uploaded before the manifest was written.
     pub bytes_stored: u64,
 }
 
@@ -91,10 +91,7 @@ impl Manifest {
         names::point(self.item, self.point)
     }
 
-    /// Seals it for the store.
-    ///
-    /// # Errors
-    /// When the key ring may not, or when nobody could open it: it has too many disks or parts of files.
+    /// Encodes and encrypts the manifest. Refuses more disks or attachments than `open` accepts.
     pub fn seal(&self, keyring: &Keyring) -> Result<Bytes> {
         FormatError::check_bound("disks of a point", self.disks.len(), DISKS_MAX)?;
         FormatError::check_bound("attachments of a point", self.attachments.len(), ATTACHMENTS_MAX)?;
@@ -143,10 +140,7 @@ impl Manifest {
         )
     }
 
-    /// Opens the object `name`.
-    ///
-    /// # Errors
-    /// When it is not a manifest of this vault under that name, or damaged, or of a newer version.
+    /// Decrypts and decodes the object `name`, and checks that it belongs to this vault and that name.
     pub fn open(
         keyring: &Keyring,
         keys: &IdKeys,
@@ -226,7 +220,7 @@ impl Manifest {
     }
 }
 
-/// The hash by which a manifest object is named where decisions are kept.
+/// The BLAKE3 hash that identifies a manifest object.
 pub fn hash(object: &[u8]) -> [u8; 32] {
     *blake3::hash(object).as_bytes()
 }

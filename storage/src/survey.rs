@@ -12,13 +12,10 @@ use crate::vault::names;
 /// Packs that are probed at the same time, with a read of one byte each.
 const PROBES: usize = 16;
 
-/// Asks a store whether it keeps versions, and whether a rule deletes objects.
+/// Asks a store whether versioning is enabled, and whether a lifecycle rule deletes objects.
 ///
-/// The headers of an object tell both. A rule may name a prefix, so this asks for one object of each kind. Catalogues are the newest objects, so they show
-/// versioning that began later. Open `store` for this alone, because others would take its answer.
-///
-/// # Errors
-/// Those of the store.
+/// An object's response headers show both. A rule may name a prefix, so this asks for one object of each kind. Catalogues are the newest objects, so
+/// they show versioning that was enabled later. Use a dedicated `store`, because other users could consume the result from its counters.
 pub async fn lifecycle(store: &OpenStore) -> Result<Lifecycle> {
     let backend = store.backend.as_ref();
     let mut samples = vec![names::HEADER.to_owned()];
@@ -38,12 +35,9 @@ pub async fn lifecycle(store: &OpenStore) -> Result<Lifecycle> {
     Ok(store.counters.take_lifecycle())
 }
 
-/// The packs that are in an archive class.
+/// The packs that are in an archive storage class.
 ///
-/// Rules archive by age, and spare small objects. So unless `is_suspected`, all packs are probed only if the oldest one or the oldest large one is archived.
-///
-/// # Errors
-/// Those of the store's listing.
+/// Rules archive by age, and spare small objects. So unless `is_suspected`, all packs are probed only if the oldest or oldest large one is archived.
 pub async fn archived(backend: &dyn Backend, is_suspected: bool) -> Result<BTreeSet<PackId>> {
     /// S3 archives no smaller objects by default, bytes.
     const LARGE: u64 = 128 << 10;
@@ -61,7 +55,7 @@ pub async fn archived(backend: &dyn Backend, is_suspected: bool) -> Result<BTree
     Ok(probe(backend, packs.into_iter().map(|(pack, _)| pack).collect()).await)
 }
 
-/// Other errors are left to the verify, which tells them from damage.
+/// Returns the archived packs. Leaves other errors to the verify job, which distinguishes them from damage.
 async fn probe(backend: &dyn Backend, packs: BTreeSet<PackId>) -> BTreeSet<PackId> {
     let probes = stream::iter(packs).map(|pack| async move {
         let read = backend.read_range(&names::pack(pack), 0..1).await;

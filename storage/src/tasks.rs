@@ -2,10 +2,7 @@
 
 use tokio::task::JoinError;
 
-/// What one came to; none if it was stopped, as when the runtime ends.
-///
-/// # Panics
-/// As it did.
+/// Returns a joined task's result, or `None` if it was cancelled, as at runtime shutdown. Resumes the task's panic.
 pub fn finished<T>(ended: Result<T, JoinError>) -> Option<T> {
     match ended {
         Ok(done) => Some(done),

@@ -1,21 +1,20 @@
-//! Reads text files as other programs save them: with a UTF-8 mark, or in UTF-16, as PowerShell on Windows writes them.
+//! Reads text files as other programs save them: with a byte order mark, or in UTF-16, as PowerShell on Windows writes them.
 
 use zeroize::Zeroizing;
 
-/// How bytes are text.
 enum Encoding {
     Utf8,
-    /// With the order of the two bytes of a unit.
+    /// The function reads a code unit in the file's byte order.
     Utf16(fn([u8; 2]) -> u16),
 }
 
-/// The encoding of a text, and its bytes without the mark that says so.
+/// Detects the encoding, and strips the byte order mark.
 fn told(bytes: &[u8]) -> (Encoding, &[u8]) {
     match bytes {
         [0xef, 0xbb, 0xbf, text @ ..] => (Encoding::Utf8, text),
         [0xff, 0xfe, text @ ..] => (Encoding::Utf16(u16::from_le_bytes), text),
         [0xfe, 0xff, text @ ..] => (Encoding::Utf16(u16::from_be_bytes), text),
-        // There is no mark. No text contains a NUL, and ours begin with an ASCII character.
+        // Without a byte order mark, a NUL byte shows UTF-16: our files begin with an ASCII character, and contain no NUL.
         [1..=u8::MAX, 0, ..] => (Encoding::Utf16(u16::from_le_bytes), bytes),
         [0, 1..=u8::MAX, ..] => (Encoding::Utf16(u16::from_be_bytes), bytes),
         _ => (Encoding::Utf8, bytes),
@@ -29,7 +28,7 @@ pub fn decode(bytes: &[u8]) -> Zeroizing<String> {
         (Encoding::Utf8, text) => Zeroizing::new(String::from_utf8_lossy(text).into_owned()),
         (Encoding::Utf16(unit), text) => {
             let (pairs, rest) = text.as_chunks::<2>();
-            // Reserve room for everything, because a text that grows leaves copies.
+            // Reserve the full capacity, because a reallocation would leave copies of a secret in memory.
             let mut decoded = Zeroizing::new(String::with_capacity(text.len() * 3 / 2 + 3));
             let chars = char::decode_utf16(pairs.iter().map(|pair| unit(*pair)));
             decoded.extend(chars.map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)));
@@ -41,18 +40,15 @@ pub fn decode(bytes: &[u8]) -> Zeroizing<String> {
     }
 }
 
-/// Why bytes are no text.
+/// The input is neither valid UTF-8 nor valid UTF-16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is neither UTF-8 nor UTF-16: save the file as UTF-8")]
 pub struct NotText {
-    /// The line, from 1.
+    /// The first invalid line, counted from 1.
     pub line: usize,
 }
 
-/// As [`decode`], for what must be text from its beginning to its end.
-///
-/// # Errors
-/// The first line that has something else.
+/// Like [`decode`], but fails at the first invalid character.
 pub fn decode_whole(bytes: &[u8]) -> Result<Zeroizing<String>, NotText> {
     let text = decode(bytes);
     let wrong = match told(bytes) {
@@ -61,7 +57,7 @@ pub fn decode_whole(bytes: &[u8]) -> Result<Zeroizing<String>, NotText> {
         (Encoding::Utf16(_), _) => text.find(char::REPLACEMENT_CHARACTER),
     };
     match wrong {
-        // The characters before it are the same in both.
+        // The bytes before the error are the same in the input and the decoded text.
         Some(at) => Err(NotText {
             line: text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1,
         }),
@@ -69,8 +65,8 @@ pub fn decode_whole(bytes: &[u8]) -> Result<Zeroizing<String>, NotText> {
     }
 }
 
-/// The number of the first character that looks like another one or like nothing, such as `U+00A0`. Such characters come from web
-/// pages, terminals and fields of fixed width. Characters that join letters or emojis do not count.
+/// The code point of the first confusable or invisible character, such as `U+00A0`. Such characters are pasted from web
+/// pages, terminals and fixed-width fields. Characters that join letters or emojis do not count.
 pub fn look_alike(text: &str) -> Option<String> {
     let is_one = |c: &char| match c {
         ' ' => false,

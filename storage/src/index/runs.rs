@@ -1,9 +1,9 @@
-//! Sets of packs as runs. A writer numbers its packs without gaps, so a set of a million packs needs some kilobytes for a thousand writers.
+//! Run-length encoded sets of packs. Writers number their packs without gaps, so a million packs of a thousand writers need some kilobytes.
 //!
 //! ```text
 //! writers u32 · writers × { cluster u64 · session u64 · part u64 · runs u32 } · runs of all, × { first u32 · packs u32 }
 //! ```
-//! Writers are sorted, and so are the runs of each writer. Runs do not touch, so each set has only one form.
+//! Writers are sorted, and so are the runs of each writer. Runs do not touch, so each set has only one encoding.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use tresor_vocabulary::ids::SessionId;
 use crate::error::FormatError;
 use crate::ids::{ClusterId, PackId, PartId, Writer};
 
-/// Numbers of packs, one after another: the first and the last.
+/// The first and the last of consecutive pack numbers.
 pub(crate) type Run = (u32, u32);
 
 const WRITER: usize = 28;
@@ -22,7 +22,7 @@ const RUN: usize = 8;
 pub(crate) struct Runs(BTreeMap<Writer, Vec<Run>>);
 
 impl Runs {
-    /// Adds a pack, which stands behind all others of its writer. Anything else is not added, and `false` is the answer.
+    /// Appends a pack. Returns `false` and adds nothing unless its number is higher than all others of its writer.
     pub(crate) fn push(&mut self, pack: PackId) -> bool {
         let runs = self.0.entry(pack.writer).or_default();
         match runs.last_mut() {
@@ -41,7 +41,7 @@ impl Runs {
         runs.get(at).is_some_and(|(first, _)| *first <= pack.seq)
     }
 
-    /// The packs of both.
+    /// The union of both sets.
     pub(crate) fn joined(&self, other: &Self) -> Self {
         let (mut ours, mut theirs) = (self.each().peekable(), other.each().peekable());
         let mut both = Self::default();
@@ -54,7 +54,7 @@ impl Runs {
             let Some(pack) = next.or_else(|| theirs.next()) else {
                 return both;
             };
-            // One that both have comes twice, and is added once.
+            // A pack in both sets comes twice, and is added once.
             both.push(pack);
         }
     }
@@ -93,7 +93,7 @@ impl Runs {
         Some((pack(first, runs.first()?.0), pack(last, last_runs.last()?.1)))
     }
 
-    /// Writes it behind `bytes`.
+    /// Appends the encoding to `bytes`.
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(&(self.0.len() as u32).to_le_bytes());
         for (writer, runs) in &self.0 {
@@ -106,10 +106,7 @@ impl Runs {
         }
     }
 
-    /// Takes one from the front of `bytes`. Memory is bounded by their length.
-    ///
-    /// # Errors
-    /// Cut short, or not the one form of a set.
+    /// Consumes a set from the front of `bytes`, and refuses non-canonical encodings. The input's length bounds the memory use.
     pub(crate) fn decode(bytes: &mut &[u8], what: &'static str) -> Result<Self, FormatError> {
         let malformed = |why| FormatError::Malformed(what, why);
         let writers = u64::from(take_u32(bytes, what)?);
@@ -136,7 +133,7 @@ impl Runs {
             for _ in 0..count {
                 let first = take_u32(&mut rows, what)?;
                 let packs = take_u32(&mut rows, what)?;
-                // A run of all 2³² numbers would be written as 0, but nobody has one.
+                // A run of all 2³² numbers would be encoded as 0, but no writer has that many packs.
                 let last = packs.checked_sub(1).and_then(|more| first.checked_add(more));
                 let last = last.ok_or(malformed("a run without end"))?;
                 if runs

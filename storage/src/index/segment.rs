@@ -15,13 +15,13 @@ use crate::stored;
 /// The version that is written, and the only one that is read.
 pub const SEGMENT_VERSION: u32 = 1;
 
-/// Bytes left of [`bounds::INDEX_SEGMENT_MAX`] for the envelope and the version field.
+/// Bytes of [`bounds::INDEX_SEGMENT_MAX`] reserved for the envelope and the version field.
 const ROOM: usize = 4096;
-/// Most bytes of one pack's fields around its footer: tags, lengths, five numbers.
+/// Maximum overhead around one pack's footer: tags, lengths, five numbers.
 const PACK_ROOM: usize = 64;
 
 const _: () = {
-    // The largest footer fits behind any segment that is not full. So a builder never refuses a valid footer.
+    // The largest footer fits into any segment that is not full. So a builder never refuses a valid footer.
     assert!(ROOM + bounds::FOOTER_PLAIN_MAX + PACK_ROOM < bounds::INDEX_SEGMENT_MAX);
 };
 
@@ -30,7 +30,7 @@ const WHAT: &str = "index segment";
 /// One pack of an index segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexSegmentEntry {
-    /// The pack.
+    /// The pack that the footer belongs to.
     pub pack: PackId,
     /// Length of the pack object, bytes.
     pub length: u64,
@@ -98,14 +98,10 @@ impl IndexSegmentBuilder {
     }
 }
 
-/// Reads a segment's plaintext. Footers share its memory.
-///
-/// # Errors
-/// [`FormatError::Unsupported`] for another version; else what is wrong with the bytes. Memory beyond `plain` is bounded by
-/// [`bounds::INDEX_SEGMENT_PACKS_MAX`], whatever the bytes say.
+/// Decodes a segment's plaintext. Footers share its memory, and [`bounds::INDEX_SEGMENT_PACKS_MAX`] bounds all other memory for any input.
 pub fn decode(plain: &Bytes) -> Result<Vec<IndexSegmentEntry>, FormatError> {
     FormatError::check_bound(WHAT, plain.len(), bounds::INDEX_SEGMENT_MAX)?;
-    // The generated decoder would build a message for each of millions of empty packs before anybody could count them.
+    // Count first: the generated decoder would allocate a message for each of millions of empty packs.
     let packs = count_packs(plain.clone()).map_err(|_| malformed("not a protocol buffer"))?;
     let packs_max = bounds::INDEX_SEGMENT_PACKS_MAX;
     FormatError::check_bound("number of packs in an index segment", packs, packs_max)?;

@@ -1,4 +1,4 @@
-//! Slots: the shares of the ids. With them, many workers can answer for one index. Pure.
+//! Slots: the shards of the id space, which let many workers serve one index. Pure.
 //!
 //! The first twelve bits of an id are its slot. Ids are keyed hashes, so all slots have about the same size. In a
 //! database with ids as keys, a slot is one range. 64 neighbouring slots form a group, for data that many of them share.
@@ -8,9 +8,9 @@ use std::ops::Range;
 
 use crate::ids::ChunkId;
 
-/// Number of slots: 244,000 entries each at a thousand million, and a thousand workers have four each.
+/// Number of slots. With a billion entries each slot has 244,000, and a thousand workers have four slots each.
 pub const SLOTS: u16 = 4096;
-/// Slots of a group.
+/// Slots per group.
 pub const GROUP: u16 = 64;
 /// Number of groups.
 pub const GROUPS: u8 = 64;
@@ -37,11 +37,11 @@ pub fn slots_of(group: u8) -> Range<u16> {
     first..first + GROUP
 }
 
-/// Keys between which all ids of neighbouring slots stand: from the first on, up to and without the second.
+/// The half-open key range that holds all ids of consecutive slots.
 pub fn keys_of(slots: Range<u16>) -> (Vec<u8>, Vec<u8>) {
     let first = |slot: u16| {
         if slot >= SLOTS {
-            // This is behind every id.
+            // This key sorts after every id.
             return vec![u8::MAX; size_of::<ChunkId>() + 1];
         }
         vec![(slot >> 4) as u8, (slot << 4) as u8]
@@ -52,46 +52,43 @@ pub fn keys_of(slots: Range<u16>) -> (Vec<u8>, Vec<u8>) {
 /// A set of slots.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct SlotSet {
-    /// One word a group, its lowest slot the lowest bit.
+    /// One word per group. Bit 0 is the group's lowest slot.
     groups: [u64; GROUPS as usize],
 }
 
 impl SlotSet {
-    /// Bytes of a set.
+    /// Length of an encoded set, bytes.
     pub const LENGTH: usize = SLOTS as usize / 8;
 
-    /// None.
+    /// The empty set.
     pub const fn new() -> Self {
         Self {
             groups: [0; GROUPS as usize],
         }
     }
 
-    /// All of them.
+    /// The set of all slots.
     pub const fn all() -> Self {
         Self {
             groups: [u64::MAX; GROUPS as usize],
         }
     }
 
-    /// Those of one group, its lowest slot the lowest bit.
+    /// A set from one group's bitmap. Bit 0 is the group's lowest slot.
     pub fn of_group(group: u8, slots: u64) -> Self {
         let mut set = Self::new();
         set.groups[usize::from(group)] = slots;
         set
     }
 
-    /// Adds a slot; says whether it was not in yet.
-    ///
-    /// # Panics
-    /// When there is no such slot.
+    /// Adds a slot, and returns whether it is new. Panics if the slot is out of range.
     pub fn insert(&mut self, slot: u16) -> bool {
         let is_new = !self.contains(slot);
         self.groups[usize::from(group_of(slot))] |= 1 << (slot % GROUP);
         is_new
     }
 
-    /// Takes a slot out; says whether it was in.
+    /// Removes a slot, and returns whether it was present.
     pub fn remove(&mut self, slot: u16) -> bool {
         let was_in = self.contains(slot);
         if was_in {
@@ -100,7 +97,7 @@ impl SlotSet {
         was_in
     }
 
-    /// Whether a slot is in it.
+    /// Whether the set has the slot. `false` for a slot out of range.
     pub fn contains(&self, slot: u16) -> bool {
         slot < SLOTS && self.groups[usize::from(group_of(slot))] >> (slot % GROUP) & 1 == 1
     }
@@ -110,24 +107,24 @@ impl SlotSet {
         self.groups.iter().map(|group| group.count_ones() as usize).sum()
     }
 
-    /// Whether there is none.
+    /// Whether the set has no slots.
     pub fn is_empty(&self) -> bool {
         self.groups == [0; GROUPS as usize]
     }
 
-    /// Those in either.
+    /// The slots in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         self.with(other, |a, b| a | b)
     }
 
-    /// Those in both.
+    /// The slots in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         self.with(other, |a, b| a & b)
     }
 
-    /// Those that are not in `other`.
+    /// The slots that are not in `other`.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         self.with(other, |a, b| a & !b)
@@ -141,17 +138,17 @@ impl SlotSet {
         joined
     }
 
-    /// Whether all are in `other`.
+    /// Whether `other` has all of these slots.
     pub fn is_subset(&self, other: &Self) -> bool {
         self.difference(other).is_empty()
     }
 
-    /// The slots of one group, its lowest the lowest bit.
+    /// One group's bitmap. Bit 0 is the group's lowest slot.
     pub fn group(&self, group: u8) -> u64 {
         self.groups[usize::from(group)]
     }
 
-    /// Groups with a slot in it, the lowest group the lowest bit.
+    /// A bitmap of the groups that have a slot in this set. Bit 0 is group 0.
     pub fn groups(&self) -> u64 {
         let bits = self.groups.iter().enumerate().filter(|(_, slots)| **slots != 0);
         bits.fold(0, |groups, (group, _)| groups | 1 << group)
@@ -162,7 +159,7 @@ impl SlotSet {
         (0..SLOTS).filter(|slot| self.contains(*slot))
     }
 
-    /// The slots as ranges, ascending, as few as there can be.
+    /// The slots as ascending, maximal ranges.
     pub fn ranges(&self) -> impl Iterator<Item = Range<u16>> {
         let mut from = 0;
         std::iter::from_fn(move || {
@@ -173,7 +170,7 @@ impl SlotSet {
         })
     }
 
-    /// Its bytes: slot n is bit n % 8 of byte n / 8.
+    /// Encodes the set: slot n is bit n % 8 of byte n / 8.
     pub fn to_bytes(&self) -> [u8; Self::LENGTH] {
         let mut bytes = [0; Self::LENGTH];
         for (to, group) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.groups) {
@@ -182,7 +179,7 @@ impl SlotSet {
         bytes
     }
 
-    /// Reads its bytes. Missing ones at the end are 0. `None` if there are too many.
+    /// Decodes a set, padding short input with zeros. `None` if the input is too long.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let mut whole = [0; Self::LENGTH];
         whole.get_mut(..bytes.len())?.copy_from_slice(bytes);

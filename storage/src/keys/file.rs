@@ -1,4 +1,4 @@
-//! Key files: the secret of one key slot, for the machine that makes backups. [`key_file`] has the format.
+//! Key files: the secret of one key slot, for the host that makes backups. [`key_file`] has the format.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -12,37 +12,35 @@ use zeroize::Zeroizing;
 use super::{Key, KeyError, Unlock};
 use crate::text;
 
-/// A key file, read.
+/// A parsed key file.
 #[derive(Debug, Clone)]
 pub struct KeyFile {
     /// The vault that it was made for.
     pub vault: VaultId,
-    /// The secret.
+    /// The secret of the key slot.
     pub key: Key,
-    /// Whether others than the owner may read or write the file: worth a warning.
+    /// Whether group or others have access to the file. Callers should warn.
     pub open_to_others: bool,
 }
 
 impl KeyFile {
-    /// What opens the vault's slot.
+    /// The credential that opens the vault's key slot.
     pub fn unlock(&self) -> Unlock {
         Unlock::File(self.key.clone())
     }
 
-    /// Its text as it was written first, whatever an editor has made of it since.
+    /// The file's canonical text, without changes that an editor made.
     pub fn to_text(&self) -> Zeroizing<String> {
         key_file::write(self.vault, self.key.expose())
     }
 
-    /// Writes a key file with mode 0600, durable when this returns, with the folder (0700) if need be.
-    ///
-    /// # Errors
-    /// [`KeyError::Exists`]: no key file is ever overwritten. [`KeyError::Io`] by cause; no part of a file is left then.
+    /// Durably writes a key file with mode 0600, and creates a missing directory with mode 0700. An error leaves no partial file.
+    /// Never overwrites a file, but fails with [`KeyError::Exists`].
     pub fn create(path: &Path, vault: VaultId, key: &Key) -> Result<(), KeyError> {
         create_secret(path, &key_file::write(vault, key.expose()))
     }
 
-    /// Reads a key file; of `vault`, if one is named.
+    /// Reads a key file, and checks that it belongs to `vault` if that is given.
     ///
     /// # Errors
     /// [`KeyError::None`] if there is no file, [`KeyError::Wrong`] if it belongs to another vault, [`KeyError::File`]
@@ -68,11 +66,8 @@ impl KeyFile {
         Ok(read)
     }
 
-    /// Replaces the key file at `path` by the one at `new`. It is durable when this returns. This is the last step of a new
-    /// secret for a slot, after the revision with it was stored and checked. At any moment one of both files is complete.
-    ///
-    /// # Errors
-    /// [`KeyError::Io`]; `new` is then where it was, or both are one.
+    /// Atomically and durably renames the key file `new` to `path`. After an error, the rename may or may not have happened.
+    /// This is the last step of replacing a slot's secret, after the new revision was stored and checked.
     pub fn replace(new: &Path, path: &Path) -> Result<(), KeyError> {
         std::fs::rename(new, path).map_err(|e| io_error("replace", path, e))?;
         durable::sync_folder_of(path).map_err(|e| io_error("sync the folder of", path, e))
@@ -101,10 +96,8 @@ impl KeyFile {
     }
 }
 
-/// Writes a new file of secret text with mode 0600, durable when this returns, with its folder (0700) if need be.
-///
-/// # Errors
-/// [`KeyError::Exists`], [`KeyError::Io`] by cause; no part of a file is left then.
+/// Durably writes a secret text file with mode 0600, and creates a missing directory with mode 0700. An error leaves no partial file.
+/// Never overwrites a file, but fails with [`KeyError::Exists`].
 pub fn create_secret(path: &Path, text: &str) -> Result<(), KeyError> {
     durable::make_folder(durable::folder_of(path)).map_err(|e| io_error("create the folder of", path, e))?;
     let mut file = OpenOptions::new()
@@ -124,7 +117,7 @@ pub fn create_secret(path: &Path, text: &str) -> Result<(), KeyError> {
         .and_then(|()| file.sync_all())
         .and_then(|()| durable::sync_folder_of(path));
     written.map_err(|e| {
-        // We made this file above, and nobody can use it.
+        // This call created the file, and its contents are unusable.
         let _ = std::fs::remove_file(path);
         io_error("write", path, e)
     })

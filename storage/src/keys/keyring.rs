@@ -14,12 +14,12 @@ use super::KeyError;
 pub struct Key([u8; 32]);
 
 impl Key {
-    /// Draws one.
+    /// Generates a random key.
     pub fn random() -> Self {
         Self(random_bytes())
     }
 
-    /// Takes the bytes of one.
+    /// Wraps existing key material.
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
@@ -29,7 +29,7 @@ impl Key {
         &self.0
     }
 
-    /// Derives a key of its own for `context` (BLAKE3's key derivation mode) from this key and `material`, which may be public.
+    /// Derives a subkey for `context` (BLAKE3's key derivation mode) from this key and `material`, which may be public.
     pub fn derive(&self, context: &'static str, material: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new_derive_key(context);
         hasher.update(&self.0);
@@ -44,7 +44,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// A generation of content keys: new packs use the newest, old ones name theirs.
+/// A generation of content keys. New objects use the newest, and each object's header names its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u32);
 
@@ -53,23 +53,23 @@ pub struct Generation(pub u32);
 pub struct GenerationKeys {
     /// `K_meta`: recipes, footers, manifests, segments.
     pub meta: Key,
-    /// `K_data`: chunks. A holder that sweeps or lists has none.
+    /// `K_data`: chunks. A key slot that only allows garbage collection and listing has none.
     pub data: Option<Key>,
 }
 
-/// What a holder was given of a vault's keys.
+/// The keys of a vault that one key slot grants.
 #[derive(Debug, Clone)]
 pub struct Keyring {
-    /// `K_id`: names of chunks and nodes, for the vault's life.
+    /// `K_id`: keys the ids of chunks and nodes. It is never rotated.
     pub id: Key,
-    /// `K_cut`: where chunks end, for the vault's life. Only writers need it.
+    /// `K_cut`: keys the chunk boundaries. It is never rotated, and only writers need it.
     pub cut: Option<Key>,
     /// Content keys by generation; never empty.
     pub generations: BTreeMap<Generation, GenerationKeys>,
 }
 
 impl Keyring {
-    /// Draws the keys of a new vault.
+    /// Generates the keys of a new vault.
     pub fn generate() -> Self {
         let first = GenerationKeys {
             meta: Key::random(),
@@ -82,10 +82,7 @@ impl Keyring {
         }
     }
 
-    /// The generation that new objects use.
-    ///
-    /// # Panics
-    /// When there is none: every maker of a key ring puts one in.
+    /// The generation that new objects use. Panics if `generations` is empty.
     pub fn newest(&self) -> Generation {
         *self
             .generations
@@ -94,10 +91,7 @@ impl Keyring {
             .expect("a key ring has a generation")
     }
 
-    /// The keys of one generation.
-    ///
-    /// # Errors
-    /// [`KeyError::None`] when the generation is not here (a newer revision has it).
+    /// The keys of one generation. Fails with [`KeyError::None`] if only a newer revision has them.
     pub fn generation(&self, generation: Generation) -> Result<&GenerationKeys, KeyError> {
         self.generations.get(&generation).ok_or_else(|| {
             KeyError::None(

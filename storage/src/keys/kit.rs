@@ -1,8 +1,8 @@
-//! Recovery kits: a page of paper that opens a vault if everything else is lost.
+//! Recovery kits: a printed page that opens a vault if everything else is lost.
 //!
-//! A person types four lines of 20 characters. The last five of each line check that line and those before it, so a typing error is found at its
-//! line. The characters are Crockford's base 32: upper and lower case are equal, and O, I and L count as the digits that they look like. They contain
-//! a version, the vault's id and the secret of the kit's slot. The name, the stores and the header's hash are for people, and help to find the vault.
+//! The key is four lines of 20 characters, each followed by a five-character checksum of that line and those before it. So a typing error is found
+//! at its line. The alphabet is Crockford's base 32: case is ignored, and O, I and L count as digits. The key encodes a version, the vault's id and
+//! the secret of the kit's slot. The name, the stores and the header's hash only help people to find the vault.
 
 use tresor_vocabulary::ids::{VaultId, hex, unhex};
 use zeroize::Zeroizing;
@@ -17,17 +17,17 @@ const PAYLOAD_LEN: usize = 1 + 16 + 32 + 1;
 const LINES: usize = 4;
 const LINE_CHARS: usize = PAYLOAD_LEN * 8 / 5 / LINES;
 const CHECK_CHARS: usize = 5;
-/// Largest text read.
+/// Maximum length of a kit's text, bytes.
 const TEXT_MAX: usize = 256 << 10;
 
 const _: () = assert!(LINE_CHARS * LINES * 5 == PAYLOAD_LEN * 8);
 
-/// A recovery kit.
+/// A printable secret that opens a vault, with hints for finding the vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryKit {
-    /// The vault.
+    /// The vault that the kit opens.
     pub vault: VaultId,
-    /// Its name where the kit was made; empty when only the key was typed.
+    /// The vault's name when the kit was made; empty when only the key was typed.
     pub vault_name: String,
     /// The name of the kit's slot; empty when only the key was typed.
     pub slot: String,
@@ -35,7 +35,7 @@ pub struct RecoveryKit {
     pub header_hash: Option<[u8; 32]>,
     /// Where the vault is: URLs without credentials.
     pub stores: Vec<String>,
-    /// For people: how buckets among them are reached, a line each, such as `s3://b/main at https://s3.example.org, region eu`.
+    /// Endpoints of the buckets, for people to read, such as `s3://b/main at https://s3.example.org, region eu`.
     pub endpoints: Vec<String>,
     /// When it was made, RFC 3339.
     pub made_at: String,
@@ -44,7 +44,7 @@ pub struct RecoveryKit {
 }
 
 impl RecoveryKit {
-    /// What opens the kit's slot.
+    /// The credential that opens the kit's slot.
     pub fn unlock(&self) -> Unlock {
         Unlock::Kit(self.secret.clone())
     }
@@ -62,7 +62,7 @@ impl RecoveryKit {
         let mut field = |name: &str, value: &str| {
             text.push_str(name);
             text.push_str(": ");
-            // Lines that are read one by one are written as one.
+            // The parser reads line by line, so a value must not contain line breaks.
             text.extend(value.chars().filter(|c| !c.is_control()));
             text.push('\n');
         };
@@ -98,10 +98,7 @@ impl RecoveryKit {
         text
     }
 
-    /// Reads a kit's text, or only the lines of its key. Case, spaces and hyphens do not matter.
-    ///
-    /// # Errors
-    /// [`KeyError::File`] that says which line is wrong.
+    /// Parses a kit's text, or only the lines of its key. Case, spaces and hyphens do not matter. An error names the wrong line.
     pub fn from_text(text: &str) -> Result<Self, KeyError> {
         Self::parse(text).map_err(|why| KeyError::File(String::from("recovery kit"), why))
     }
@@ -175,7 +172,7 @@ fn field<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     })
 }
 
-/// Five bits each, checked.
+/// Returns the key's five-bit symbols, after verifying each line's checksum.
 fn read_key(text: &str) -> Result<Zeroizing<Vec<u8>>, String> {
     let mut lines: Vec<Zeroizing<Vec<u8>>> = Vec::with_capacity(LINES);
     for line in 1..=LINES {
@@ -246,7 +243,7 @@ fn bytes(symbols: &[u8]) -> Zeroizing<[u8; PAYLOAD_LEN]> {
     payload
 }
 
-/// 25 bits of a hash of all symbols up to and with this line.
+/// 25 bits of a hash of all symbols up to the end of this line.
 fn check(symbols: &[u8]) -> [u8; CHECK_CHARS] {
     let mut hasher = blake3::Hasher::new_derive_key("tresor v1 recovery kit line");
     hasher.update(symbols);

@@ -1,7 +1,7 @@
 //! The keys of a vault ([`Keyring`]): how they are encrypted (`revision`, `slot`), and how people keep them (`kit`, `file`).
 //!
-//! From the bottom: `wrap` encrypts one key with another, and `recipient` makes a key that only one secret can make again. `unlock` is what people have.
-//! `slot` has all keys for one holder, and `revision` all slots, signed. `opening` decides which of several revisions counts, and makes the next one.
+//! From the bottom: `wrap` encrypts one key with another, and `recipient` derives a key-encryption key for a public key. `unlock` has the
+//! credentials. `slot` has one holder's keys, and `revision` all slots with MACs. `opening` selects the current revision, and drafts the next.
 
 mod file;
 mod keyring;
@@ -27,16 +27,16 @@ use tresor_vocabulary::failure::Kind;
 
 use crate::error::FormatError;
 
-/// Why keys cannot be had.
+/// Why keys could not be opened or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// No slot of any valid revision opens with what was given ("the passphrase", "key file …", "the recovery kit"), of that vault.
+    /// The credential ("the passphrase", "key file …", "the recovery kit") opens no slot of any valid revision of the vault.
     #[error("{0} does not open vault {1}")]
     Wrong(String, String),
-    /// There is no key at all for a vault; what was looked for.
+    /// No key exists for a vault. Contains the vault and what is missing.
     #[error("no key for vault {0}: {1}")]
     None(String, String),
-    /// This key ring may not do that.
+    /// The key ring lacks a key that the operation needs.
     #[error("this key does not allow to {0}")]
     NotAllowed(&'static str),
     /// The key file or kit cannot be read, and why.
@@ -45,7 +45,7 @@ pub enum KeyError {
     /// The secret opens only a slot that the newest revision no longer has. Contains the slot, and that revision.
     #[error("{0} no longer opens vault {1}: revision {3} of its keys lacks the key slot {2:?}")]
     Removed(&'static str, String, String, u32),
-    /// No key revision of a vault can be read, or one that must not be passed over cannot: that object.
+    /// No key revision is readable, or one that must not be skipped is unreadable. Contains the vault and that object's name.
     #[error("cannot use {1} of vault {0}")]
     Revisions(String, String, #[source] FormatError),
     /// The header in the store is not the one that the keys were made for.
@@ -54,16 +54,16 @@ pub enum KeyError {
     /// A key file is never overwritten.
     #[error("{0} exists already, and Tresor does not overwrite key files")]
     Exists(String),
-    /// The file system, for a key file: what was being done ("read", "create", …) with which.
+    /// An I/O error on a key file. Contains the operation ("read", "create", …) and the path.
     #[error("could not {0} {1}")]
     Io(&'static str, String, #[source] std::io::Error),
-    /// Key slots: a name taken or unknown, the last slot.
+    /// A change of key slots is invalid, such as a duplicate or unknown name, or removing the last slot.
     #[error("{0}")]
     Slot(String),
 }
 
 impl KeyError {
-    /// What helps.
+    /// Classifies the error by its remedy.
     pub fn kind(&self) -> Kind {
         match self {
             // A file without a key is a wrong key, whatever else it is. The vault is not damaged.
@@ -72,7 +72,7 @@ impl KeyError {
             }
             Self::Header(..) => Kind::Corrupt,
             Self::Revisions(_, _, source) => source.kind(),
-            // This has nothing to do with a store.
+            // The error concerns a local file, not a store.
             Self::Io(_, _, source) => Kind::of_system(source).unwrap_or(Kind::Invalid),
             Self::Slot(..) | Self::Exists(..) => Kind::Invalid,
         }

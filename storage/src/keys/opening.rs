@@ -17,16 +17,16 @@ use crate::ids::Writer;
 /// One object of `keys/`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevisionObject {
-    /// Its name.
+    /// The object's name in the store.
     pub name: String,
-    /// Its bytes.
+    /// The object's contents.
     pub bytes: Bytes,
 }
 
-/// A revision that does not count, and why; for alarms.
+/// A revision that was ignored, with the reason for alerts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ignored {
-    /// The object.
+    /// The name of the revision's object.
     pub name: String,
     /// What is wrong with it.
     pub why: FormatError,
@@ -35,29 +35,29 @@ pub struct Ignored {
 /// A vault's keys, opened.
 #[derive(Debug, Clone)]
 pub struct Opened {
-    /// The keys that the slot gives, of all valid revisions.
+    /// The keys that the slot grants, merged from all valid revisions.
     pub keyring: Keyring,
-    /// The revision that counts.
+    /// The current revision: the valid one with the highest rank.
     pub revision: Revision,
     /// The BLAKE3 of its object.
     pub hash: ObjectHash,
     /// The slot that was opened.
     pub slot: String,
-    /// Objects that do not count.
+    /// Objects that are unreadable or invalid.
     pub ignored: Vec<Ignored>,
-    /// Revisions that the same secret opens but that name another header. Somebody tried to make a vault with the same
-    /// id, and lost. These revisions may be deleted, because their header can never be put.
+    /// Revisions that the same secret opens but that name another header. They come from an attempt to create a vault with the same
+    /// id, which lost the race. They may be deleted, because their header can never be written.
     pub strays: Vec<String>,
-    /// Generations that two valid revisions fill with different keys; the keys of the one that counts are in the key ring. Somebody wrote
-    /// against the rules: show it, and keep those revisions.
+    /// Generations that have different keys in two valid revisions. The key ring has the current revision's keys.
+    /// A writer broke the rules: report it, and keep those revisions.
     pub conflicts: BTreeSet<Generation>,
-    /// Valid revisions all of whose keys are here.
+    /// Valid revisions whose keys are all in `keyring`.
     taken: BTreeSet<ObjectHash>,
     unlock: UnlockedBy,
     secret: Key,
 }
 
-/// How many bytes a slot's name may need in a message is bounded by the slot; this is only the kind.
+/// The kind of credential, in words for messages.
 type UnlockedBy = &'static str;
 
 /// Who writes a revision, and when.
@@ -71,12 +71,12 @@ pub struct Stamp {
     pub now: String,
 }
 
-/// A revision made and not yet stored.
+/// A new revision that is not stored yet.
 #[derive(Debug, Clone)]
 pub struct Draft {
-    /// Its object.
+    /// The encoded object to upload.
     pub object: RevisionObject,
-    /// The revision.
+    /// The decoded form of `object`.
     pub revision: Revision,
     /// The keys that it wraps.
     pub keyring: Keyring,
@@ -89,20 +89,20 @@ pub enum Change {
     Add(NewKeySlot),
     /// Removes a slot.
     Remove {
-        /// Its name.
+        /// The slot to remove.
         slot: String,
-        /// Whether its secret may be in the wrong hands: also starts a new generation.
+        /// Whether the secret may have leaked. If so, a new generation starts.
         compromised: bool,
     },
     /// Gives a slot another secret. Name and grant stay.
     Replace {
-        /// Its name.
+        /// The slot whose secret changes.
         slot: String,
-        /// What opens it from now on, and what a passphrase costs.
+        /// The new credential.
         unlock: Unlock,
-        /// The cost of a passphrase.
+        /// The Argon2id cost, if the new credential is a passphrase.
         cost: super::PassphraseCost,
-        /// Whether the old secret may be in the wrong hands: also starts a new generation.
+        /// Whether the old secret may have leaked. If so, a new generation starts.
         compromised: bool,
     },
     /// Starts a new generation of `K_meta` and `K_data`.
@@ -127,7 +127,7 @@ pub fn first_revision(
     draft(vault, header_hash, 1, stamp, keyring, &slots, BTreeSet::new())
 }
 
-/// Whether any readable revision names a slot of this kind. Not proven by any key: only to know what a person can be asked for.
+/// Whether any readable revision has a slot of this kind. The result is unauthenticated, and only decides what to prompt for.
 pub fn names_slot_kind(vault: VaultId, objects: &[RevisionObject], kind: super::KeySlotKind) -> bool {
     let mut readable = objects
         .iter()
@@ -136,9 +136,8 @@ pub fn names_slot_kind(vault: VaultId, objects: &[RevisionObject], kind: super::
     readable.any(|decoded| decoded.revision.slots().any(|slot| slot.kind == kind))
 }
 
-/// Finds the keys that `unlock` gives. Costs Argon2id for each passphrase slot, with a bound over all; run it where blocking is allowed.
-///
-/// `header_hash` is that of the vault's header where it is at hand.
+/// Finds the keys that `unlock` opens. Pass the hash of the vault's header if it is known.
+/// Runs Argon2id for each passphrase slot, with a bound on the total work. Call it only where blocking is allowed.
 ///
 /// # Errors
 /// [`KeyError::Wrong`] if no slot fits, and [`KeyError::Removed`] if only slots of outdated revisions do.
@@ -168,7 +167,7 @@ pub fn open_revisions(
     let mut strays = Vec::new();
     for decoded in decoded {
         match open_one(vault, &decoded, &mut secrets) {
-            // These keys belong to a vault that somebody tried to make with the same id and secret, but that lost. They never count, whatever their rank.
+            // These keys come from a failed attempt to create a vault with the same id and secret. Ignore them, whatever their rank.
             Ok(Some(_)) if header_hash.is_some_and(|hash| *hash != decoded.revision.header_hash) => {
                 strays.push(decoded.revision);
             }
@@ -221,7 +220,7 @@ pub fn open_revisions(
     }
     for other in unfit {
         match other.check(&keyring) {
-            // The writer of the best revision took over everything that it lists.
+            // The best revision includes the keys of every revision that it lists.
             Ok(()) if other.revision.rank() < best.revision.rank() => {
                 if best.revision.contains.contains(&other.hash) {
                     taken.insert(other.hash);
@@ -256,7 +255,7 @@ pub fn open_revisions(
 }
 
 impl Opened {
-    /// What opened it, in words.
+    /// The kind of credential that opened the keys, for messages.
     pub fn opened_with(&self) -> &'static str {
         self.unlock
     }
@@ -266,7 +265,7 @@ impl Opened {
         &self.secret
     }
 
-    /// Makes the next revision: every slot that stays is sealed anew with all generations. Costs Argon2id for a new passphrase.
+    /// Drafts the next revision, and rewraps all generations for every remaining slot. Runs Argon2id for a new passphrase.
     ///
     /// # Errors
     /// [`KeyError::NotAllowed`] without all keys. [`KeyError::Slot`] if the name is taken or unknown, if there are too many slots or generations,
@@ -340,10 +339,10 @@ impl Opened {
         )
     }
 
-    /// Checks a revision that somebody made from these keys with [`Self::change`]. Holders of all keys wrote it, and it follows the revision that counts.
+    /// Checks a revision that was made from these keys with [`Self::change`]. A holder of all keys must have written it, on top of the current one.
     ///
     /// # Errors
-    /// [`KeyError::Revisions`] if it cannot be read, or others wrote it. [`KeyError::Slot`] if it does not follow, because somebody else has changed the keys since.
+    /// [`KeyError::Revisions`] if it is unreadable or not authentic. [`KeyError::Slot`] if somebody else has changed the keys since.
     pub fn check_next(&self, next: &RevisionObject) -> Result<Revision, KeyError> {
         let vault = self.revision.vault;
         let unusable = |why| KeyError::Revisions(vault.to_string(), next.name.clone(), why);
@@ -366,7 +365,7 @@ impl Opened {
 }
 
 impl Revision {
-    /// Names of the objects that this revision contains: if it counts, they may be deleted. Nothing else in `keys/` may.
+    /// Names of the objects that this revision contains. If it is the current one, they may be deleted. Nothing else in `keys/` may.
     pub fn superseded(&self, objects: &[RevisionObject]) -> Vec<String> {
         objects
             .iter()
@@ -377,10 +376,7 @@ impl Revision {
 }
 
 impl Draft {
-    /// Opens an object that was read back from a store, and compares its keys with the expected ones. Needs Argon2id for a passphrase.
-    ///
-    /// # Errors
-    /// What [`open_revisions`] says, and [`KeyError::Slot`] when other keys come out or `unlock` is not for a slot of this revision.
+    /// Opens an object that was read back from a store, and compares its keys with the expected ones. Runs Argon2id for a passphrase.
     pub fn check_read_back(&self, bytes: &Bytes, unlock: &Unlock) -> Result<Opened, KeyError> {
         let object = RevisionObject {
             name: self.object.name.clone(),
@@ -437,7 +433,7 @@ fn nothing_opened(vault: VaultId, unlock: &Unlock, none_unfit: bool, ignored: &[
     }
 }
 
-/// Adds the generations of an older revision; whether all its keys are in `ring` now.
+/// Merges the generations of an older revision into `ring`. Returns whether `ring` now has all of its keys.
 fn unite(ring: &mut Keyring, older: Keyring, conflicts: &mut BTreeSet<Generation>) -> bool {
     let mut whole = true;
     for (generation, keys) in older.generations {

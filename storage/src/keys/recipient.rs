@@ -13,7 +13,7 @@ use crate::error::FormatError;
 
 pub(super) type Public = [u8; 32];
 
-/// A slot's key pair; the private half is made of the slot's secret.
+/// A slot's key pair. The private key is derived from the slot's secret.
 pub(super) struct Pair {
     private: PrivateKey,
     pub(super) public: Public,
@@ -34,19 +34,13 @@ impl Pair {
         Self { private, public }
     }
 
-    /// The key-encryption key that the holder of `ephemeral` sealed with.
-    ///
-    /// # Errors
-    /// [`FormatError::Malformed`] when the point is one of the few that make any shared secret zero.
+    /// The key-encryption key that the holder of `ephemeral` sealed with. Refuses low-order points, which make every shared secret zero.
     pub(super) fn kek(&self, context: Context, ephemeral: &Public) -> Result<Key, FormatError> {
         shared(&self.private, ephemeral, context, &self.public, ephemeral)
     }
 }
 
-/// Draws an ephemeral key and returns the key-encryption key for the recipient and the public half to store.
-///
-/// # Errors
-/// [`FormatError::Malformed`] when the recipient is no usable public key.
+/// Generates an ephemeral key. Returns the key-encryption key for the recipient, and the ephemeral public key to store.
 pub(super) fn kek_for(context: Context, recipient: &Public) -> Result<(Key, Public), FormatError> {
     let private = PrivateKey::generate(&X25519).expect("the operating system gives random numbers");
     let ephemeral = public_of(&private);

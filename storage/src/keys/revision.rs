@@ -1,11 +1,10 @@
 //! A key revision: all key slots of a vault at one time, as one object in `keys/`.
 //!
 //! These rules hold:
-//! 1. Two MACs cover the body. One key follows from `K_id`, which every holder has, and the other from `K_cut`, which only
+//! 1. Two MACs cover the body. One key is derived from `K_id`, which every holder has, and the other from `K_cut`, which only
 //!    holders of all keys have. So somebody who may only sweep or read cannot write a revision that writers would follow.
-//! 2. Of several valid revisions the one with the highest number counts, then the highest claim, then the lowest
-//!    writer. Claims have the same order. A writer uses a new generation only after it has listed the claims again, and
-//!    none outranks its own. So a generation in use never loses.
+//! 2. Among valid revisions, the highest number wins, then the highest claim, then the lowest writer. Claims have the same order. A writer
+//!    uses a new generation only after it has listed the claims again, and none outranks its own. So a generation in use never loses.
 //! 3. Opening collects the generations of all valid revisions, so no race loses a key that a pack needs. A revision
 //!    lists the older ones that it contains, and only those may be deleted.
 
@@ -23,16 +22,15 @@ use crate::ids::Writer;
 use crate::recipe::{writer_from_stored, writer_to_stored};
 use crate::stored;
 
-/// The version of the format that is written and read.
 const FORMAT_VERSION: u32 = 1;
-/// Highest number of a generation: far above how many there can be, far below where adding overflows.
+/// Highest generation number: far above any real count, and far below overflow.
 const GENERATION_MAX: u32 = 1 << 20;
 const WHAT: &str = "key revision";
 
 /// A BLAKE3 hash of a whole stored object.
 pub type ObjectHash = [u8; 32];
 
-/// One revision, checked for shape; whether it counts is known only to who opened a slot of it or of another.
+/// A well-formed revision. Authenticating it needs the keys from a slot of this or another revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Revision {
     pub(super) vault: VaultId,
@@ -62,7 +60,7 @@ impl Revision {
         self.number
     }
 
-    /// Who wrote it.
+    /// The writer that stored the revision.
     pub fn writer(&self) -> Writer {
         self.writer
     }
@@ -72,7 +70,7 @@ impl Revision {
         &self.header_hash
     }
 
-    /// When it was written, RFC 3339, as its writer's clock had it.
+    /// When it was written, RFC 3339, by its writer's clock.
     pub fn created_at(&self) -> &str {
         &self.created_at
     }
@@ -87,20 +85,17 @@ impl Revision {
         crate::vault::names::key_revision(self.number, self.writer)
     }
 
-    /// Older revisions all of whose keys are in this one, by the BLAKE3 of their objects.
+    /// The BLAKE3 hashes of older revisions whose keys are all in this one.
     pub fn contains(&self) -> &BTreeSet<ObjectHash> {
         &self.contains
     }
 
-    /// Greater for the one that counts (invariant 2).
+    /// The revision with the greatest rank wins (rule 2).
     pub(super) fn rank(&self) -> (u32, u64, std::cmp::Reverse<Writer>) {
         (self.number, self.claim, std::cmp::Reverse(self.writer))
     }
 
-    /// The object's bytes. `ring` is whole and what the slots were sealed from.
-    ///
-    /// # Panics
-    /// When `ring` has no `K_cut`: whoever sealed the slots has it.
+    /// Encodes the object with its MACs. `ring` must be the one that the slots were sealed from. Panics if it has no `K_cut`.
     pub(super) fn encode(&self, ring: &Keyring) -> Bytes {
         let body: Bytes = stored::KeyRevisionBody {
             format_version: FORMAT_VERSION,
@@ -132,10 +127,7 @@ impl Revision {
 }
 
 impl Decoded {
-    /// Reads an object's bytes and checks what needs no key.
-    ///
-    /// # Errors
-    /// [`FormatError::Checksum`] and others for damage, [`FormatError::Mismatch`] for a revision of another vault or under another's name.
+    /// Decodes an object and runs the checks that need no key. A revision of another vault or under a wrong name gives [`FormatError::Mismatch`].
     pub(super) fn read(vault: VaultId, name: &str, bytes: &Bytes) -> Result<Self, FormatError> {
         let malformed = |why| FormatError::Malformed(WHAT, why);
         FormatError::check_bound("key revision (bytes)", bytes.len(), KEY_REVISION_MAX)?;
@@ -162,13 +154,10 @@ impl Decoded {
         })
     }
 
-    /// Whether the holders of these keys wrote it.
-    ///
-    /// # Errors
-    /// [`FormatError::Authentication`] when a MAC that `ring` can check is wrong.
+    /// Verifies each MAC for which `ring` has the key.
     pub(super) fn check(&self, ring: &Keyring) -> Result<(), FormatError> {
         let vault = self.revision.vault;
-        // Compare them as hashes, so that the time does not show how many bytes are equal.
+        // `blake3::Hash` compares in constant time.
         let right = mac(&ring.id, "tresor v1 key revision", vault, &self.body) == blake3::Hash::from(self.mac);
         let full = ring
             .cut

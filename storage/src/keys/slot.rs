@@ -1,11 +1,10 @@
 //! Key slots: the same keys, encrypted for each holder.
 //!
-//! Every slot is a recipient. An X25519 private key follows from its secret: the bytes of a key file or a kit, or the
-//! result of Argon2id for a passphrase. The slot contains the public key. So whoever has all keys can write a new
-//! revision for every slot, without the passphrase or the kit. No rotation leaves a slot behind.
+//! Every slot is an X25519 recipient. Its private key is derived from its secret: the bytes of a key file or a kit, or Argon2id of a passphrase.
+//! The slot contains the public key. So a holder of all keys can rotate the keys of every slot, without the passphrase or the kit.
 //!
-//! Encrypting for a public key does not prove who did it. A store's operator could write keys of their own choice into all slots.
-//! So each slot has an **anchor**: a hash of the vault's lasting keys, keyed by the slot's secret. It is made with the slot, and
+//! Public-key encryption does not authenticate the sender. A store's operator could write keys of their own choice into all slots.
+//! So each slot has an **anchor**: a hash of the vault's permanent keys, keyed by the slot's secret. It is made with the slot, and
 //! copied from revision to revision. Only somebody with the secret can have made it, and keys that do not match are refused.
 
 use std::collections::BTreeMap;
@@ -27,11 +26,11 @@ pub const SLOT_NAME_MAX: usize = 50;
 /// Which keys a slot gives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Grant {
-    /// All: to back up, to restore, to change keys.
+    /// All keys: to back up, restore and change keys.
     Full = 1,
     /// `K_id`, `K_meta` and `K_data`: to restore and verify.
     Read = 2,
-    /// `K_id` and `K_meta`: to list points, to index and to sweep; no contents of disks.
+    /// `K_id` and `K_meta`: to list points, index and collect garbage. Disk contents stay unreadable.
     Sweep = 3,
 }
 
@@ -60,7 +59,7 @@ impl Grant {
     }
 }
 
-/// What kind of thing opens a slot.
+/// The kind of credential that opens a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum KeySlotKind {
     /// A key file that the platform made.
@@ -82,16 +81,16 @@ impl KeySlotKind {
     }
 }
 
-/// A slot to be made.
+/// The parameters of a new slot.
 #[derive(Debug, Clone)]
 pub struct NewKeySlot {
     /// Its name: 1–50 characters, unique in the vault.
     pub name: String,
-    /// What will open it.
+    /// The credential that will open the slot.
     pub unlock: Unlock,
     /// Which keys it gives.
     pub grant: Grant,
-    /// What a passphrase costs; not used otherwise.
+    /// The Argon2id cost. Only passphrase slots use it.
     pub cost: PassphraseCost,
 }
 
@@ -107,12 +106,12 @@ impl NewKeySlot {
     }
 }
 
-/// What can be told of a slot without opening it.
+/// The properties of a slot that are readable without a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeySlotInfo {
-    /// Its name.
+    /// The slot's name, unique in the vault.
     pub name: String,
-    /// What opens it.
+    /// The kind of credential that opens the slot.
     pub kind: KeySlotKind,
     /// Which keys it gives.
     pub grant: Grant,
@@ -120,7 +119,7 @@ pub struct KeySlotInfo {
     pub created_at: String,
 }
 
-/// A slot as it lasts over revisions.
+/// The part of a slot that stays the same across revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeySlot {
     pub(super) name: String,
@@ -140,10 +139,6 @@ pub(super) struct SealedKeySlot {
     keys: Vec<Wrapped>,
 }
 
-/// Checks a slot's name.
-///
-/// # Errors
-/// [`KeyError::Slot`] with the rule.
 pub(super) fn check_slot_name(name: &str) -> Result<(), KeyError> {
     if slot_name_is_fine(name) {
         return Ok(());
@@ -158,10 +153,7 @@ fn slot_name_is_fine(name: &str) -> bool {
 }
 
 impl KeySlot {
-    /// Makes a slot for the keys of `ring`, which must be whole. Costs Argon2id for a passphrase.
-    ///
-    /// # Errors
-    /// [`KeyError::Slot`] for a bad name, passphrase or cost.
+    /// Creates a slot for `ring`, which must have all keys. Runs Argon2id for a passphrase.
     pub(super) fn make(vault: VaultId, new: &NewKeySlot, created_at: &str, ring: &Keyring) -> Result<Self, KeyError> {
         check_slot_name(&new.name)?;
         let opener = match &new.unlock {
@@ -211,10 +203,7 @@ impl KeySlot {
         }
     }
 
-    /// Seals what the slot is granted of `ring`.
-    ///
-    /// # Errors
-    /// [`KeyError::NotAllowed`] when `ring` is not whole; [`KeyError::Slot`] when the slot's public key is not usable.
+    /// Wraps the keys that the slot is granted. Fails with [`KeyError::NotAllowed`] if `ring` lacks one of them.
     pub(super) fn seal(&self, vault: VaultId, ring: &Keyring) -> Result<SealedKeySlot, KeyError> {
         let context = Context { vault, slot: self.id };
         let (kek, ephemeral) =
@@ -242,10 +231,7 @@ impl KeySlot {
 }
 
 impl SealedKeySlot {
-    /// Whether the unlock opens this slot: the secret, if so. Costs Argon2id for a passphrase.
-    ///
-    /// # Errors
-    /// When the slots tried so far have used up what one opening may cost.
+    /// Returns the slot's secret if the credential opens it. Runs Argon2id for a passphrase, and fails if the total work budget is used up.
     pub(super) fn fits(&self, vault: VaultId, secrets: &mut Secrets<'_>) -> Result<Option<Key>, FormatError> {
         let Some(secret) = secrets.secret(&self.slot.opener)? else {
             return Ok(None);
@@ -254,10 +240,7 @@ impl SealedKeySlot {
         Ok(fits.then_some(secret))
     }
 
-    /// Unwraps the keys with a secret that fits, and checks the anchor.
-    ///
-    /// # Errors
-    /// [`FormatError::Authentication`]: damage, or keys that others than the vault's holders sealed.
+    /// Unwraps the keys with the slot's secret, and checks the anchor. [`FormatError::Authentication`] means damaged or forged keys.
     pub(super) fn open(&self, vault: VaultId, secret: &Key) -> Result<Keyring, FormatError> {
         let slot = &self.slot;
         let kek = pair(vault, &slot.id, secret).kek(Context { vault, slot: slot.id }, &self.ephemeral)?;
@@ -296,7 +279,7 @@ impl SealedKeySlot {
         let id = id.ok_or(FormatError::Malformed("key slot", "K_id is not in it"))?;
         let ring = Keyring { id, cut, generations };
         let made = anchor(vault, &slot.id, secret, slot.grant, &ring);
-        // Compare them as BLAKE3 hashes, which always takes the same time.
+        // `blake3::Hash` compares in constant time.
         if made.map(blake3::Hash::from) != Some(blake3::Hash::from(slot.anchor)) {
             return Err(FormatError::Authentication("anchor of the key slot"));
         }
@@ -389,7 +372,7 @@ fn pair(vault: VaultId, slot: &[u8; 16], secret: &Key) -> Pair {
     Pair::from_secret(&secret.derive("tresor v1 key slot private key", &material(vault, slot)))
 }
 
-/// The keyed hash of the keys on which the slot's holder may rely for the vault's life. `None` if `ring` lacks one of them.
+/// The keyed hash of the permanent keys that the slot grants. `None` if `ring` lacks one of them.
 fn anchor(vault: VaultId, slot: &[u8; 16], secret: &Key, grant: Grant, ring: &Keyring) -> Option<[u8; 32]> {
     let key = secret.derive("tresor v1 key slot anchor", &material(vault, slot));
     let mut hasher = blake3::Hasher::new_keyed(key.expose());

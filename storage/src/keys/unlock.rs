@@ -1,4 +1,4 @@
-//! What opens a key slot for a person or a machine, and the secret that follows from it.
+//! Credentials that open key slots, and the secrets derived from them.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,7 +11,7 @@ use super::KeyError;
 use super::keyring::Key;
 use crate::error::FormatError;
 
-/// Shortest passphrase taken for a new slot, characters: whoever reads the store may guess for years.
+/// Minimum passphrase length for a new slot, characters. Anybody who reads the store can guess offline for years.
 pub const PASSPHRASE_MIN: usize = 8;
 /// Longest passphrase, bytes.
 pub const PASSPHRASE_MAX: usize = 1024;
@@ -23,10 +23,10 @@ const PASSES_MAX: u32 = 64;
 const LANES_MAX: u32 = 16;
 /// Most work (KiB times passes) that one slot may ask for: some ten seconds.
 const WORK_MAX: u64 = 16 << 20;
-/// Most work for opening a vault, over all slots of all revisions, so that planted slots cannot keep anybody busy for hours.
+/// Most work over all slots of all revisions, so that slots planted by an attacker cannot make opening take hours.
 const WORK_TOTAL_MAX: u64 = 64 << 20;
 
-/// What opens a slot.
+/// A credential that opens a key slot.
 #[derive(Clone)]
 pub enum Unlock {
     /// The secret of a key file.
@@ -35,14 +35,14 @@ pub enum Unlock {
     Passphrase(Zeroizing<String>),
     /// The secret of a recovery kit.
     Kit(Key),
-    /// What a passphrase came to. It makes and opens the slot for that passphrase without Argon2id.
+    /// A passphrase after key stretching. It creates and opens that passphrase's slot without running Argon2id again.
     Stretched(Stretched),
-    /// The secret of any slot, as [`Opened::secret`](super::Opened::secret) has it. It opens the slot again without the passphrase, and without Argon2id.
+    /// The secret of any slot, from [`Opened::secret`](super::Opened::secret). It reopens the slot without the passphrase or Argon2id.
     Slot(Key),
 }
 
 impl Unlock {
-    /// In words, for messages.
+    /// The kind of credential, for messages.
     pub fn describe(&self) -> &'static str {
         match self {
             Self::File(_) => "the key file",
@@ -59,22 +59,19 @@ impl fmt::Debug for Unlock {
     }
 }
 
-/// The secret that follows from a passphrase, and how. Whoever makes the slot for the passphrase needs this, and not the passphrase.
+/// The secret derived from a passphrase, with its parameters. Creating the slot needs only this, not the passphrase.
 #[derive(Debug, Clone)]
 pub struct Stretched {
-    /// The secret.
+    /// The output of Argon2id.
     pub key: Key,
-    /// Drawn for this slot.
+    /// The slot's random salt.
     pub salt: [u8; 16],
-    /// What it cost.
+    /// The Argon2id parameters that were used.
     pub cost: PassphraseCost,
 }
 
 impl Stretched {
-    /// Stretches a passphrase that a person chose (and typed twice: nothing else can tell a slip). Costs Argon2id.
-    ///
-    /// # Errors
-    /// [`KeyError::Slot`] for a passphrase or a cost that no slot may have.
+    /// Checks a new passphrase, and stretches it with Argon2id. Have the user type it twice, because nothing else detects a typing error.
     pub fn new(passphrase: &str, cost: PassphraseCost) -> Result<Self, KeyError> {
         check_passphrase(passphrase)?;
         let salt = random_bytes();
@@ -83,14 +80,14 @@ impl Stretched {
     }
 }
 
-/// What Argon2id costs; stored with the slot.
+/// Argon2id cost parameters, stored with the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PassphraseCost {
     /// Memory, KiB.
     pub memory_kib: u32,
     /// Passes over the memory.
     pub passes: u32,
-    /// Lanes. We compute on one thread, so more of them only help an attacker who does not.
+    /// Lanes. Tresor computes on one thread, so more lanes only help an attacker who computes in parallel.
     pub lanes: u32,
 }
 
@@ -107,10 +104,7 @@ impl Default for PassphraseCost {
 }
 
 impl PassphraseCost {
-    /// Checks the bounds, for a stored slot and a new one alike.
-    ///
-    /// # Errors
-    /// [`FormatError::TooLarge`] or [`FormatError::Malformed`].
+    /// Checks the bounds, for both stored and new slots.
     pub(super) fn check(self) -> Result<Self, FormatError> {
         FormatError::check_bound("memory of a passphrase slot (KiB)", self.memory_kib, MEMORY_KIB_MAX)?;
         FormatError::check_bound("passes of a passphrase slot", self.passes, PASSES_MAX)?;
@@ -130,16 +124,16 @@ impl PassphraseCost {
     }
 }
 
-/// How a slot's secret is had: the kind of the slot, and what its kind needs.
+/// The kind of a slot, with the parameters for deriving its secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Opener {
     File,
-    /// Its salt, and what it costs.
+    /// The salt and the Argon2id cost.
     Passphrase([u8; 16], PassphraseCost),
     Kit,
 }
 
-/// The secrets that one unlock gives, each made once however many revisions ask.
+/// Derives and caches the slot secrets of one credential, so that several revisions cost only one derivation.
 pub(super) struct Secrets<'a> {
     unlock: &'a Unlock,
     derived: HashMap<([u8; 16], PassphraseCost), Key>,
@@ -155,10 +149,7 @@ impl<'a> Secrets<'a> {
         }
     }
 
-    /// The secret for a slot of this kind; `None` when the unlock is of another kind. Costs Argon2id for a passphrase.
-    ///
-    /// # Errors
-    /// When the slots tried before have used up the work that one opening may cost.
+    /// The secret for a slot of this kind, or `None` if the credential is of another kind. Fails if the Argon2id work budget is used up.
     pub(super) fn secret(&mut self, opener: &Opener) -> Result<Option<Key>, FormatError> {
         match (opener, self.unlock) {
             (Opener::File, Unlock::File(key)) | (Opener::Kit, Unlock::Kit(key)) | (_, Unlock::Slot(key)) => {
@@ -183,10 +174,7 @@ impl<'a> Secrets<'a> {
     }
 }
 
-/// Checks a passphrase that somebody chose for a new slot.
-///
-/// # Errors
-/// [`KeyError::Slot`] when it is too short or too long.
+/// Checks the length of a new passphrase.
 pub(super) fn check_passphrase(text: &str) -> Result<(), KeyError> {
     let refuse = |why: String| Err(KeyError::Slot(why));
     if text.chars().count() < PASSPHRASE_MIN {

@@ -1,6 +1,6 @@
 //! Encrypts one key with another: AES-256-GCM with a random nonce.
 //!
-//! Every revision has new key-encryption keys for its slots, so one key meets at most a few hundred nonces. The associated
+//! Every revision has new key-encryption keys for its slots, so one key is used with at most a few hundred nonces. The associated
 //! data contain the vault, the slot, the purpose and the generation. So an encrypted key cannot take another's place.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -34,13 +34,13 @@ impl Purpose {
     }
 }
 
-/// Where a wrapped key belongs.
+/// The context that a wrapped key is bound to through its associated data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) vault: VaultId,
     pub(super) slot: [u8; 16],
     pub(super) purpose: Purpose,
-    /// Its generation; `None` for keys of the vault's life.
+    /// `None` for `K_id` and `K_cut`, which are never rotated.
     pub(super) generation: Option<Generation>,
 }
 
@@ -95,7 +95,6 @@ fn cipher(kek: &Key) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&AES_256_GCM, kek.expose()).expect("AES-256 takes 32 bytes"))
 }
 
-/// Seals `key` for `place`.
 pub(super) fn wrap(kek: &Key, place: Place, key: &Key) -> Wrapped {
     let nonce: [u8; NONCE_LEN] = random_bytes();
     let mut sealed = [0; SEALED_LEN];
@@ -117,11 +116,8 @@ pub(super) fn wrap(kek: &Key, place: Place, key: &Key) -> Wrapped {
     }
 }
 
-/// Opens what was sealed for exactly this place.
-///
-/// # Errors
-/// [`FormatError::Authentication`]: other bytes, another place or another key. Whether `kek` is the slot's own is known from the slot's
-/// public key, so at a slot this means damage.
+/// Decrypts a key that was wrapped for exactly this `place`.
+/// The slot's public key already proves that `kek` is right, so [`FormatError::Authentication`] at a slot means damage.
 pub(super) fn unwrap(kek: &Key, place: Place, wrapped: &Wrapped) -> Result<Key, FormatError> {
     let mut buffer = Zeroizing::new(wrapped.sealed);
     let plain = cipher(kek)

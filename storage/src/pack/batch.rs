@@ -1,7 +1,7 @@
 //! Encrypts the frames of one pack on several threads. One thread alone would keep up with about eleven cores that compress.
 //!
-//! A pack's buffer is cut into batches. Bytes join the object only through [`Batch::seal`], and only in their order. So no plaintext can reach a store, and the
-//! pack's hash does not depend on which thread ends first.
+//! A pack's buffer is split into batches. Bytes join the object only through [`Batch::seal`], and only in order. So no plaintext can reach a store,
+//! and the pack's hash does not depend on which thread finishes first.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,10 +10,10 @@ use bytes::BytesMut;
 
 use crate::seal::{Laid, ObjectSeal};
 
-/// Neighbouring frames of a pack that are not encrypted yet. Their pack cannot be finished without them.
+/// Consecutive frames of a pack that are not encrypted yet. The pack cannot be finished without them.
 #[must_use]
 pub struct Batch {
-    /// Where it begins in the pack.
+    /// The batch's offset in the pack.
     pub(super) offset: usize,
     pub(super) bytes: BytesMut,
     pub(super) frames: Vec<Laid>,
@@ -36,7 +36,7 @@ impl Batch {
     }
 }
 
-/// What the batches of one pack share.
+/// State shared by the batches of one pack.
 pub(super) struct Sealing {
     pub(super) keys: ObjectSeal,
     sealed: Mutex<Sealed>,
@@ -44,7 +44,7 @@ pub(super) struct Sealing {
 
 #[derive(Default)]
 struct Sealed {
-    /// The pack from its start, as far as it is encrypted.
+    /// The encrypted prefix of the pack.
     object: BytesMut,
     /// The hash of `object`.
     hash: blake3::Hasher,
@@ -62,10 +62,7 @@ impl Sealing {
         self.sealed.lock().expect("no panic while held")
     }
 
-    /// Takes the pack's bytes and their hash.
-    ///
-    /// # Panics
-    /// If they do not have that length, because a batch is missing.
+    /// Takes the pack's bytes and their hash. Panics if a batch is missing, so that the length differs.
     pub(super) fn take(&self, length: usize) -> (BytesMut, blake3::Hash) {
         let Sealed { object, hash, .. } = std::mem::take(&mut *self.sealed());
         assert_eq!(object.len(), length, "all batches are sealed before their pack ends");

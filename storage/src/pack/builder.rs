@@ -16,19 +16,19 @@ use crate::keys::Keyring;
 use crate::seal::{Compressed, FRAME_OVERHEAD, FrameKind, Laid, ObjectHeader, ObjectKind, ObjectSeal, compress};
 use crate::vault::names;
 
-/// Room for a pack in memory: it is closed by the first frame that reaches its target, and then gets its footer.
+/// Buffer capacity for a pack: the target size, the frame that crosses it, and the footer.
 pub const PACK_ROOM: usize = PACK_TARGET + FRAME_CHUNKS_PLAIN_MAX + (1 << 20);
-/// A batch has at least this many bytes. That is worth a hand-over to another thread, and it still fits into a cache.
+/// Minimum bytes of a batch. That is worth a hand-over to another thread, and still fits into a CPU cache.
 const BATCH_MIN: usize = 1 << 20;
 
-/// Where a frame went.
+/// The location of a frame that was added to a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Placed {
-    /// The pack.
+    /// The pack that holds the frame.
     pub pack: PackId,
-    /// Offset in it.
+    /// The frame's offset in the pack, bytes.
     pub offset: u32,
-    /// Length in it.
+    /// The frame's stored length, bytes.
     pub length: u32,
 }
 
@@ -44,24 +44,24 @@ impl Placed {
     }
 }
 
-/// A complete pack, ready to be put.
+/// A complete pack, ready for upload.
 #[derive(Debug)]
 pub struct FinishedPack {
-    /// Which.
+    /// The pack's writer and sequence number.
     pub id: PackId,
     /// Its object's name.
     pub name: String,
-    /// The object.
+    /// The encrypted bytes to upload.
     pub object: BytesMut,
     /// The trailer, to compare with what the store gives back.
     pub trailer: [u8; TRAILER],
-    /// What it holds.
+    /// The list of the pack's frames and pieces.
     pub footer: Footer,
     /// The footer's plaintext, for the index segment.
     pub footer_plain: Bytes,
 }
 
-/// One pack that is being filled. Frames are encrypted in their places, so a pack needs only one buffer.
+/// A pack that is being filled. Frames are encrypted in place, so a pack needs only one buffer.
 pub struct PackBuilder {
     id: PackId,
     name: String,
@@ -76,10 +76,7 @@ pub struct PackBuilder {
 }
 
 impl PackBuilder {
-    /// Begins a pack.
-    ///
-    /// # Errors
-    /// When the key ring lacks its newest generation.
+    /// Begins a pack under the newest key generation.
     pub fn new(keyring: &Keyring, vault: VaultId, id: PackId) -> Result<Self> {
         Self::in_buffer(keyring, vault, id, BytesMut::new())
     }
@@ -116,18 +113,15 @@ impl PackBuilder {
             || self.footer.frames.len() >= PACK_FRAMES_MAX
     }
 
-    /// Whether nothing was placed.
+    /// Whether the pack has no frames.
     pub fn is_empty(&self) -> bool {
         self.footer.frames.is_empty()
     }
 
-    /// Gives a frame its place in the pack. A [`Batch`] encrypts it, or [`finish`](Self::finish) does.
-    ///
-    /// # Errors
-    /// When the key ring may not seal this kind.
+    /// Appends a frame. A [`Batch`] or [`finish`](Self::finish) encrypts it later. Fails if the key ring has no key for this kind.
     ///
     /// # Panics
-    /// When the pack is full, or ids and table differ in number.
+    /// If the pack is full, or `ids` and `table` differ in length.
     pub fn place(
         &mut self,
         kind: FrameKind,
@@ -158,7 +152,7 @@ impl PackBuilder {
         Ok(placed)
     }
 
-    /// Appends a frame; where it went, and its length.
+    /// Appends a frame, and returns its offset and length.
     fn lay(&mut self, kind: FrameKind, coded: &Compressed) -> Result<(u32, u32)> {
         let offset = self.length();
         let number = self.footer.frames.len() as u32;
@@ -167,7 +161,7 @@ impl PackBuilder {
         Ok((offset as u32, (self.length() - offset) as u32))
     }
 
-    /// Takes the frames that wait for their encryption, if they are enough for another thread.
+    /// Takes the unencrypted frames, if they are large enough to hand to another thread.
     pub fn take_batch(&mut self) -> Option<Batch> {
         (self.rest.len() >= BATCH_MIN).then(|| self.batch())
     }
@@ -183,13 +177,7 @@ impl PackBuilder {
         }
     }
 
-    /// Encrypts the frames that no batch has taken, and adds footer and trailer.
-    ///
-    /// # Errors
-    /// When the key ring may not seal footers.
-    ///
-    /// # Panics
-    /// When a batch of the pack is not sealed.
+    /// Encrypts the frames that no batch has taken, and adds footer and trailer. Panics if a taken batch is not sealed yet.
     pub fn finish(mut self) -> Result<FinishedPack> {
         let footer_plain = Bytes::from(self.footer.encode());
         let (footer_offset, footer_length) = self.lay(FrameKind::Footer, &compress(&footer_plain, 3))?;

@@ -28,7 +28,7 @@ pub struct FooterFrame {
     pub pieces: Vec<(u32, ChunkId)>,
 }
 
-/// A footer.
+/// A pack's table of contents.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Footer {
     /// All frames but the footer itself, in the order of their offsets.
@@ -36,7 +36,7 @@ pub struct Footer {
 }
 
 impl Footer {
-    /// Its plaintext.
+    /// Encodes the footer's plaintext.
     pub fn encode(&self) -> Vec<u8> {
         let pieces: usize = self.frames.iter().map(|f| f.pieces.len()).sum();
         let mut bytes = Vec::with_capacity(4 + self.frames.len() * FRAME_ROW + pieces * 36);
@@ -64,10 +64,7 @@ impl Footer {
         bytes
     }
 
-    /// Reads one; everything in it is bounded and inside a pack.
-    ///
-    /// # Errors
-    /// Truncated, unsupported, over a bound or contradicting itself.
+    /// Decodes a footer, and checks that all counts are bounded and all frames fit into a pack.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let what = "footer";
         let malformed = |why| FormatError::Malformed(what, why);

@@ -3,7 +3,7 @@
 //! ```text
 //! object header 96 B · frame… · footer (a frame) · trailer 64 B
 //! ```
-//! Frames contain chunks or recipe nodes. The footer lists all of them, and the trailer finds the footer and checks everything. Without
+//! Frames contain chunks or recipe nodes, and the footer lists all of them. The trailer has the footer's offset and a hash of the pack. Without
 //! footer and index, a reader can scan the frames. Read `pieces` (what is in a frame), `footer`, `trailer`, `builder`, `batch`, `read`.
 
 mod batch;

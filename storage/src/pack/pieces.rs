@@ -22,10 +22,7 @@ pub struct PiecesBuilder {
 }
 
 impl PiecesBuilder {
-    /// Begins a frame of chunks or of recipe nodes.
-    ///
-    /// # Panics
-    /// For other kinds.
+    /// Begins a frame of chunks or of recipe nodes. Panics for other kinds.
     pub fn new(kind: FrameKind) -> Self {
         assert!(
             matches!(kind, FrameKind::Data | FrameKind::Recipe),
@@ -38,10 +35,7 @@ impl PiecesBuilder {
         }
     }
 
-    /// Notes a piece and returns its place.
-    ///
-    /// # Panics
-    /// When a chunk is not whole grains or longer than a chunk may be.
+    /// Records a piece's length, and returns its place. Panics if the piece is too long, or a chunk is not a whole number of grains.
     pub fn add(&mut self, length: usize) -> u32 {
         let place = self.bytes as u32;
         self.bytes += length;
@@ -99,10 +93,7 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// Reads the table; the pieces must fill the rest exactly.
-    ///
-    /// # Errors
-    /// Truncated or contradicting itself.
+    /// Parses the table. The pieces must fill the rest of the plaintext exactly.
     pub fn parse(kind: FrameKind, plain: Bytes) -> Result<Self, FormatError> {
         let what = "frame table";
         let truncated = |need: usize| FormatError::truncated(what, need, plain.len());
@@ -147,7 +138,7 @@ impl Pieces {
         self.starts.len() - 1
     }
 
-    /// Whether there is none.
+    /// Whether the frame has no pieces.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -166,10 +157,7 @@ impl Pieces {
         })
     }
 
-    /// The piece that starts at a place.
-    ///
-    /// # Errors
-    /// [`FormatError::Malformed`] when none does.
+    /// The piece that starts at `place`, or [`FormatError::Malformed`] if none does.
     pub fn at(&self, place: u32) -> Result<Bytes, FormatError> {
         let start = u64::from(place) * u64::from(self.unit) + u64::from(self.starts[0]);
         let index = u32::try_from(start)

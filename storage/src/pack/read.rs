@@ -16,15 +16,12 @@ use crate::vault::names;
 /// The keys of one pack, from its header.
 #[derive(Debug)]
 pub struct PackKeys {
-    /// Opens its frames.
+    /// Decrypts the pack's frames.
     pub seal: ObjectSeal,
 }
 
 impl PackKeys {
-    /// Derives them from the pack's first bytes.
-    ///
-    /// # Errors
-    /// When the header is not this pack's.
+    /// Derives the keys from the pack's header, and checks that the header belongs to this pack.
     pub fn from_header(keyring: &Keyring, vault: VaultId, id: PackId, bytes: &[u8]) -> Result<Self> {
         let header = ObjectHeader::parse(bytes)?;
         header.expect(ObjectKind::Pack, vault, Some((id.writer, id.seq)))?;
@@ -33,32 +30,26 @@ impl PackKeys {
         })
     }
 
-    /// Reads the header of a pack in a store.
-    ///
-    /// # Errors
-    /// Those of the store, and as [`PackKeys::from_header`].
+    /// Reads the pack's header from a store, and derives the keys.
     pub async fn read(backend: &dyn Backend, keyring: &Keyring, vault: VaultId, id: PackId) -> Result<Self> {
         let bytes = backend.read_range(&names::pack(id), 0..OBJECT_HEADER as u64).await?;
         Self::from_header(keyring, vault, id, &bytes)
     }
 }
 
-/// What a whole pack in memory looks like without keys.
+/// The structure of a pack, as far as it is readable without keys.
 #[derive(Debug)]
 pub struct PackShape {
-    /// Its header.
+    /// The clear header at the pack's start.
     pub header: ObjectHeader,
-    /// Its trailer.
+    /// The clear trailer at the pack's end.
     pub trailer: Trailer,
     /// Offset and clear header of every frame, the footer last.
     pub frames: Vec<(u32, FrameHeader)>,
 }
 
 impl PackShape {
-    /// Checks all that needs no key: the header, the trailer, its hash, and every frame's checksum.
-    ///
-    /// # Errors
-    /// The first thing that is wrong.
+    /// Checks everything that needs no key: the header, the trailer, the pack's hash, and every frame's checksum.
     pub fn check(vault: VaultId, id: PackId, pack: &[u8]) -> Result<Self, FormatError> {
         let header = ObjectHeader::parse(pack)?;
         header.expect(ObjectKind::Pack, vault, Some((id.writer, id.seq)))?;
@@ -102,10 +93,7 @@ pub fn scan_frames(pack: &[u8]) -> Vec<(u32, FrameHeader)> {
     frames
 }
 
-/// Reads a pack's footer from a store: three small reads (trailer, header, footer). Returns the pack's length, the footer and its plaintext.
-///
-/// # Errors
-/// Those of the store; named errors for bytes that are not a pack's.
+/// Reads a pack's footer with three small reads (trailer, header, footer). Returns the pack's length, the footer and its plaintext.
 pub async fn read_footer(
     backend: &dyn Backend,
     keyring: &Keyring,

@@ -13,19 +13,19 @@ pub const TRAILER: usize = 64;
 const MAGIC: [u8; 4] = *b"TEND";
 const VERSION: u32 = 1;
 
-/// A trailer.
+/// Locates a pack's footer, and holds the pack's hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trailer {
     /// Where the footer's frame starts.
     pub footer_offset: u64,
-    /// Its length, with its clear header.
+    /// The length of the footer's frame, including its clear header.
     pub footer_length: u32,
     /// BLAKE3 of everything before the trailer.
     pub hash: [u8; 32],
 }
 
 impl Trailer {
-    /// Its bytes.
+    /// Encodes the trailer.
     pub fn encode(&self) -> [u8; TRAILER] {
         let mut bytes = [0; TRAILER];
         bytes[0..4].copy_from_slice(&MAGIC);
@@ -36,10 +36,7 @@ impl Trailer {
         bytes
     }
 
-    /// Reads the trailer of a pack of `pack_length` bytes.
-    ///
-    /// # Errors
-    /// Truncated, foreign, unsupported, or not of a pack of that length.
+    /// Parses a trailer, and checks that it fits a pack of `pack_length` bytes.
     pub fn parse(bytes: &[u8], pack_length: u64) -> Result<Self, FormatError> {
         let what = "pack trailer";
         let Ok(bytes) = <&[u8; TRAILER]>::try_from(bytes) else {

@@ -1,9 +1,8 @@
 //! Writes a recipe from its leaves, in the order of the disk.
 //!
-//! If the parent recipe has the same node at the same place, its hint is taken over, and the node is not stored again. So
-//! an unchanged disk writes no node at all.
+//! If the parent recipe has the same node at the same position, its hint is reused. So an unchanged disk writes no node at all.
 //!
-//! A node that is stored leads to where its children are now. Otherwise every restore would first have to find out what cycles have moved since.
+//! A newly stored node points to its children's current locations. Otherwise every restore would first have to resolve garbage collection's moves.
 
 use std::sync::Arc;
 
@@ -27,7 +26,7 @@ const _: () = assert!(RECIPE_FRAME_TARGET + RECIPE_NODE_MAX + 4096 <= FRAME_CHUN
 /// Stores recipe nodes.
 #[async_trait]
 pub trait NodeSink: Send {
-    /// Stores the nodes as one frame and says where each went.
+    /// Stores the nodes as one frame, and returns their locations.
     async fn place_nodes(&mut self, nodes: &[(ChunkId, Vec<u8>)]) -> Result<Vec<Location>>;
 }
 
@@ -44,9 +43,9 @@ enum NewChild {
     },
 }
 
-/// A recipe being written. It takes the leaves of all of the disk's segments, and becomes the disk's root.
+/// Builds a recipe from the leaves of all of a disk's segments, and returns the disk's root.
 pub struct TreeBuilder {
-    /// The recipe that this one follows, as far as it can be read and relied on.
+    /// The previous point's recipe, if it is readable and trusted.
     parent: Option<Arc<Tree>>,
     keys: IdKeys,
     profile: Profile,
@@ -58,16 +57,16 @@ pub struct TreeBuilder {
     /// Index of the node being filled above each level.
     indexes: Vec<u64>,
     /// Whether this recipe stored a child of that level. Then the node above has new hints, and is written even if the parent has a
-    /// node with the same name. Names do not cover hints, and the old hints may lead to damaged data that were just stored again.
+    /// node with the same id. Ids do not cover hints, and the old hints may point to damaged data that was just stored again.
     fresh: Vec<bool>,
     batch: Vec<(ChunkId, Vec<u8>)>,
     batch_bytes: usize,
 }
 
 impl TreeBuilder {
-    /// Begins the recipe of a disk of `size` bytes, which may follow a `parent`.
+    /// Begins the recipe of a disk of `size` bytes, which may reuse nodes of a `parent`.
     ///
-    /// ◆ Without a parent all nodes are stored. This is right if damage is known in the vault, because some of the parent's nodes may lie there.
+    /// ◆ Without a parent all nodes are stored. Pass none if the vault has known damage, because some of the parent's nodes may be affected.
     pub fn new(keys: IdKeys, profile: Profile, size: u64, parent: Option<Arc<Tree>>) -> Self {
         let depth = depth_of(size);
         let levels = usize::from(depth) + 1;
@@ -110,7 +109,7 @@ impl TreeBuilder {
         })
     }
 
-    /// Stores the leaves and nodes that were collected so far, however few.
+    /// Stores the collected leaves and nodes, however few.
     async fn store_batch(&mut self, sink: &mut dyn NodeSink) -> Result<()> {
         if self.batch.is_empty() {
             return Ok(());
@@ -143,7 +142,7 @@ impl TreeBuilder {
         Ok(())
     }
 
-    /// Makes a node of the children of a level, which is a child in the level above.
+    /// Turns the children of a level into a node, and adds it to the level above.
     async fn close(&mut self, level: usize, sink: &mut dyn NodeSink) -> Result<()> {
         let index = self.indexes[level];
         self.indexes[level] += 1;
@@ -173,10 +172,10 @@ impl TreeBuilder {
         Ok(())
     }
 
-    /// The parent's node in the place of the one that is being closed, if it does as well.
+    /// The parent's node at the position that is being closed, if it can be reused.
     ///
-    /// ◆ The same name is not enough. The node may be unreadable, and its leaves were found elsewhere. Or it leads to a damaged copy of a leaf, and ours to a
-    /// good one. Whoever looked for the parent's leaves has read the node, so this seldom costs a request.
+    /// ◆ The same id is not enough. The node may be unreadable, with its leaves found elsewhere. Or it may point to a damaged copy of a leaf,
+    /// and ours to a good one. Looking up the parent's leaves has already read the node, so this seldom costs a request.
     async fn parents_node(&self, level: usize, index: u64, id: ChunkId) -> Option<Child> {
         let (tree, above) = (self.parent.as_ref()?, (level + 1) as u8);
         let child = tree.child(above, index).await.ok()??;
@@ -187,15 +186,14 @@ impl TreeBuilder {
         theirs.leads_where(&self.node(level)).then_some(child)
     }
 
-    /// Cycles may have moved children that the parent has, too. Then the node that is being closed leads to where they are now. A leaf is written anew if its
-    /// chunks were moved, too.
+    /// Updates the hints of inherited children that garbage collection has moved. A leaf is rewritten if its chunks were moved, too.
     ///
-    /// Only leaves that were moved are read. They lay beside the chunks that were stored with them, and cycles move both together.
+    /// Only moved leaves are read. A leaf is stored beside its new chunks, and garbage collection moves both together.
     async fn lead_on(&mut self, level: usize, index: u64, sink: &mut dyn NodeSink) -> Result<()> {
         let Some(parent) = self.parent.clone() else {
             return Ok(());
         };
-        // If the parent's node cannot be read, the old places serve.
+        // If the parent's node is unreadable, keep the old hints.
         let Ok(Some(theirs)) = parent.node((level + 1) as u8, index).await else {
             return Ok(());
         };
@@ -230,7 +228,7 @@ impl TreeBuilder {
         for (at, child) in moved {
             let new = match leaves.next() {
                 Some(Ok((leaf, true))) => self.collect(child.id, child.print, leaf.encode(), sink).await?,
-                // It may still be readable where it was.
+                // The leaf may still be readable at its old location.
                 Some(Err(_)) => continue,
                 _ => NewChild::At(child),
             };
@@ -243,7 +241,7 @@ impl TreeBuilder {
         let child = |child: &NewChild| match *child {
             NewChild::Hole => None,
             NewChild::At(child) => Some(child),
-            // This is only for the name, which does not cover hints.
+            // The placeholder is only used to compute the id, which does not cover hints.
             NewChild::Pending { id, print, .. } => Some(Child {
                 id,
                 hint: NOWHERE,

@@ -3,7 +3,7 @@
 //! ```text
 //! 'L' u8 · entries u16 · lengths × u16 (bit 15: hole; grains below) · ids of the chunks, 32 B each · hints of the chunks
 //! ```
-//! The name covers everything before the hints.
+//! The leaf's id covers everything before the hints.
 
 use crate::bounds::{CHUNK_GRAINS_MAX, RECIPE_NODE_MAX, SEGMENT_GRAINS};
 use crate::chunk::IdKeys;
@@ -23,13 +23,13 @@ pub enum Entry {
         /// Length in grains.
         grains: u16,
     },
-    /// A chunk.
+    /// Data that is stored as one chunk.
     Chunk {
         /// Length in grains.
         grains: u8,
-        /// Its name.
+        /// The keyed hash of the chunk's contents.
         id: ChunkId,
-        /// Where it was when this was written.
+        /// The chunk's location when the leaf was written.
         hint: Location,
     },
 }
@@ -47,16 +47,16 @@ impl Entry {
 /// The entries of one segment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Leaf {
-    /// They tile the segment; holes never meet.
+    /// The entries cover the segment exactly. Two holes are never adjacent.
     pub entries: Vec<Entry>,
 }
 
-/// The name of a leaf from the lengths of its runs in grains and the ids of those that are chunks.
+/// Computes a leaf's id from the lengths of its runs in grains and the ids of its chunks.
 pub fn leaf_id(keys: &IdKeys, runs: impl Iterator<Item = (u16, Option<ChunkId>)> + Clone) -> ChunkId {
     keys.leaf(&named_part(runs))
 }
 
-/// The part of a leaf that is named, from lengths and ids.
+/// Encodes the part of a leaf that its id covers.
 fn named_part(runs: impl Iterator<Item = (u16, Option<ChunkId>)> + Clone) -> Vec<u8> {
     let count = runs.clone().count();
     let mut bytes = Vec::with_capacity(3 + count * 34);
@@ -87,7 +87,7 @@ impl Leaf {
         self.entries.iter().all(|e| matches!(e, Entry::Hole { .. }))
     }
 
-    /// Its name.
+    /// The keyed hash of the lengths and chunk ids.
     pub fn id(&self, keys: &IdKeys) -> ChunkId {
         keys.leaf(&self.named_part())
     }
@@ -101,10 +101,7 @@ impl Leaf {
         hints.collect()
     }
 
-    /// Leads to other places of its chunks, in their order. Its name stays the same.
-    ///
-    /// # Panics
-    /// When there are fewer places than chunks.
+    /// Replaces the hints of the chunks, in order. The id stays the same. Panics if there are fewer locations than chunks.
     pub fn lead_to(&mut self, places: &[Location]) {
         let mut places = places.iter();
         for entry in &mut self.entries {
@@ -114,17 +111,14 @@ impl Leaf {
         }
     }
 
-    /// Its bytes.
+    /// Encodes the leaf with its hints.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.named_part();
         hints::encode(&self.hints(), &mut bytes);
         bytes
     }
 
-    /// Reads the leaf `id` of a segment of `grains` grains.
-    ///
-    /// # Errors
-    /// When the bytes are no leaf, another leaf, or do not tile the segment.
+    /// Decodes a leaf, and checks that it has this `id` and covers exactly `grains` grains.
     pub fn decode(bytes: &[u8], keys: &IdKeys, id: ChunkId, grains: u32) -> Result<Self, FormatError> {
         let what = "recipe leaf";
         FormatError::check_bound(what, bytes.len(), RECIPE_NODE_MAX)?;

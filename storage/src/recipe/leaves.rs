@@ -7,20 +7,20 @@ use crate::chunk::Fingerprint;
 use crate::error::Result;
 use crate::ids::ChunkId;
 
-/// What a segment of a range became.
+/// The result of backing up one segment of a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RangeLeaf {
-    /// Nothing is there.
+    /// The whole segment is a hole.
     Hole,
     /// Its leaf was stored already.
     Stored(Child),
-    /// Its leaf was stored with the range: the nodes above it have hints of their own.
+    /// Its leaf was newly stored with the range, so the nodes above it need new hints.
     New(Child),
 }
 
 /// Takes the leaves of a disk, or of a range of it, in order, and stores those that are new.
 pub trait LeafSink: Send + 'static {
-    /// What becomes of them: the disk's root, or the leaves of the range.
+    /// The result: the disk's root, or the leaves of the range.
     type Made: Send + 'static;
 
     /// Takes the next segment, whose leaf is stored, or which needs none.
@@ -35,10 +35,10 @@ pub trait LeafSink: Send + 'static {
         sink: &mut dyn NodeSink,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Stores what was collected so far, however little.
+    /// Stores the collected leaves and nodes, however few.
     fn flush(&mut self, sink: &mut dyn NodeSink) -> impl Future<Output = Result<()>> + Send;
 
-    /// Stores what is left, when every segment has come.
+    /// Stores the rest, after the last segment was pushed.
     fn finish(self, sink: &mut dyn NodeSink) -> impl Future<Output = Result<Self::Made>> + Send;
 }
 
@@ -46,14 +46,14 @@ pub trait LeafSink: Send + 'static {
 #[derive(Debug, Default)]
 pub struct LeafRun {
     done: Vec<RangeLeaf>,
-    /// Those that wait: their places in `done`, names and bytes.
+    /// For each leaf in `batch`, its index in `done` and its fingerprint.
     waiting: Vec<(usize, Option<Fingerprint>)>,
     batch: Vec<(ChunkId, Vec<u8>)>,
     batch_bytes: usize,
 }
 
 impl LeafRun {
-    /// Stores the leaves that wait, however few, and notes where each went.
+    /// Stores the batched leaves, however few, and records their locations.
     async fn store_batch(&mut self, sink: &mut dyn NodeSink) -> Result<()> {
         if self.batch.is_empty() {
             return Ok(());
@@ -89,7 +89,7 @@ impl LeafSink for LeafRun {
         self.batch_bytes += bytes.len();
         self.waiting.push((self.done.len(), print));
         self.batch.push((id, bytes));
-        // This is replaced when the leaf gets its place.
+        // `store_batch` replaces this placeholder.
         self.done.push(RangeLeaf::Hole);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Recipes: the ordered tree of the chunks of one disk.
 //!
-//! A [`Leaf`] covers one segment with holes and chunks. A [`Node`] has up to 256 leaves or nodes, and a [`Root`] names a whole disk.
-//! Their names depend only on content. Hints to locations travel with them, but are not a part of the name. Equal roots mean equal disks.
+//! A [`Leaf`] covers one segment with holes and chunks. A [`Node`] has up to 256 leaves or nodes, and a [`Root`] identifies a whole disk.
+//! Their ids depend only on content, as in a Merkle tree. Location hints are stored with them, but not hashed. Equal roots mean equal disks.
 
 mod builder;
 mod hints;

@@ -1,4 +1,4 @@
-//! Computes the name of a leaf or node from its bytes, without knowing which of them it is.
+//! Computes the id of a leaf or node from its bytes, without knowing which of them it is.
 
 use super::hints::Cursor;
 use crate::bounds::{NODE_CHILDREN, RECIPE_NODE_MAX, SEGMENT_GRAINS};
@@ -6,10 +6,7 @@ use crate::chunk::IdKeys;
 use crate::error::FormatError;
 use crate::ids::ChunkId;
 
-/// Names a stored leaf or node. Its hints, which are no part of a name, are not looked at.
-///
-/// # Errors
-/// When the bytes are neither.
+/// Computes the id of a stored leaf or node. Ignores its hints, which the id does not cover.
 pub(crate) fn name_of(bytes: &[u8], keys: &IdKeys) -> Result<ChunkId, FormatError> {
     let what = "recipe piece";
     FormatError::check_bound(what, bytes.len(), RECIPE_NODE_MAX)?;

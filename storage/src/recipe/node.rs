@@ -4,7 +4,7 @@
 //! 'N' u8 · level u8 (1: its children are leaves) · children u16 · presence, one bit each, padded to bytes · ids of those present · their hints
 //!     · on level 1: their fingerprints, 16 bytes each, zeros where none is known
 //! ```
-//! The name covers everything before the hints. A missing child is a hole.
+//! The node's id covers everything before the hints. A missing child is a hole.
 
 use crate::bounds::{DEPTH_MAX, NODE_CHILDREN, RECIPE_NODE_MAX};
 use crate::chunk::{Fingerprint, IdKeys};
@@ -14,21 +14,21 @@ use crate::ids::{ChunkId, Location};
 use super::hints::{self, Cursor};
 
 const TAG: u8 = b'N';
-/// Stands for a fingerprint that is not known.
+/// Encodes an unknown fingerprint.
 const UNKNOWN: [u8; 16] = [0; 16];
 
-/// A leaf or node, seen from above.
+/// A reference to a leaf or node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Child {
-    /// Its name.
+    /// The keyed hash of the child's contents, without hints.
     pub id: ChunkId,
-    /// Where it was when this was written.
+    /// The child's location when this reference was written.
     pub hint: Location,
-    /// Of a leaf: the fingerprint of its segment, if the segment was read whole when it was named.
+    /// For a leaf, the fingerprint of its segment, if the whole segment was read when the id was computed.
     pub print: Option<Fingerprint>,
 }
 
-/// One node.
+/// An inner node of a recipe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
     /// 1 for a node above leaves.
@@ -54,7 +54,7 @@ impl Node {
         bytes
     }
 
-    /// Whether another node has the same children, and leads to the same places. The names of both do not tell, because they do not cover hints.
+    /// Whether another node has the same children at the same locations. Equal ids do not prove that, because they do not cover hints.
     pub(super) fn leads_where(&self, other: &Self) -> bool {
         let place = |child: &Option<Child>| child.map(|child| (child.id, child.hint));
         self.children.iter().map(place).eq(other.children.iter().map(place))
@@ -65,12 +65,12 @@ impl Node {
         self.children.iter().all(Option::is_none)
     }
 
-    /// Its name.
+    /// The keyed hash of the level, the presence bits and the children's ids.
     pub fn id(&self, keys: &IdKeys) -> ChunkId {
         keys.node(&self.named_part())
     }
 
-    /// Its bytes.
+    /// Encodes the node with its hints and fingerprints.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.named_part();
         let locations: Vec<_> = self.children.iter().flatten().map(|child| child.hint).collect();
@@ -83,10 +83,7 @@ impl Node {
         bytes
     }
 
-    /// Reads the node `id` of a level with that many children.
-    ///
-    /// # Errors
-    /// When the bytes are no node, another node, or of another shape.
+    /// Decodes a node, and checks that it has this `id`, `level` and number of `children`.
     pub fn decode(bytes: &[u8], keys: &IdKeys, id: ChunkId, level: u8, children: usize) -> Result<Self, FormatError> {
         let what = "recipe node";
         FormatError::check_bound(what, bytes.len(), RECIPE_NODE_MAX)?;

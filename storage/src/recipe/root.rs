@@ -12,10 +12,10 @@ use crate::stored;
 
 use super::node::Child;
 
-/// The whole of one disk.
+/// The root of one disk's recipe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Root {
-    /// Its name: equal names mean equal disks.
+    /// The keyed hash of the disk's size and contents. Equal ids mean equal disks.
     pub id: ChunkId,
     /// The disk's size, bytes.
     pub size: u64,
@@ -90,7 +90,7 @@ impl Root {
         grains_of(self.size, segment)
     }
 
-    /// As a manifest stores it.
+    /// Converts the root to the manifest's message.
     pub fn to_stored(&self) -> stored::RecipeRoot {
         stored::RecipeRoot {
             root_id: self.id.0.to_vec().into(),
@@ -100,10 +100,7 @@ impl Root {
         }
     }
 
-    /// Reads one of a disk of `size` bytes and checks its name.
-    ///
-    /// # Errors
-    /// When it is not the root of such a disk.
+    /// Reads the stored root of a disk of `size` bytes, and checks its depth and id.
     pub fn from_stored(
         stored: &stored::RecipeRoot,
         keys: &IdKeys,
@@ -133,7 +130,7 @@ impl Root {
     }
 }
 
-/// A location as messages store it.
+/// Converts a location to its stored message.
 pub fn location_to_stored(location: Location) -> stored::StoredLocation {
     stored::StoredLocation {
         writer: Some(writer_to_stored(location.pack.writer)),
@@ -144,10 +141,7 @@ pub fn location_to_stored(location: Location) -> stored::StoredLocation {
     }
 }
 
-/// Reads a location.
-///
-/// # Errors
-/// When it is outside of any pack.
+/// Reads a stored location, and checks that the frame fits into a pack.
 pub fn location_from_stored(stored: &stored::StoredLocation) -> Result<Location, FormatError> {
     let malformed = |why| FormatError::Malformed("location", why);
     if u64::from(stored.frame_offset) + u64::from(stored.frame_length) > PACK_MAX as u64 {
@@ -162,7 +156,7 @@ pub fn location_from_stored(stored: &stored::StoredLocation) -> Result<Location,
     })
 }
 
-/// A writer as messages store it.
+/// Converts a writer to its stored message.
 pub fn writer_to_stored(writer: Writer) -> stored::WriterId {
     stored::WriterId {
         cluster: writer.cluster.0,
@@ -171,7 +165,7 @@ pub fn writer_to_stored(writer: Writer) -> stored::WriterId {
     }
 }
 
-/// Reads a writer.
+/// Reads a stored writer.
 pub fn writer_from_stored(stored: &stored::WriterId) -> Writer {
     Writer::new(
         ClusterId(stored.cluster),

@@ -1,4 +1,4 @@
-//! Reads any leaf of a recipe by its segment, and keeps the nodes above it for the next one.
+//! Reads any leaf of a recipe by its segment, and caches the nodes above it.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,9 +16,9 @@ use crate::chunk::IdKeys;
 use crate::error::{Doing, Result};
 use crate::ids::{ChunkId, Location};
 
-/// Nodes kept by a tree: a walk in disk order needs one a level, parallel walks a few more.
+/// Nodes cached per tree. A walk in disk order needs one per level, and parallel walks a few more.
 const NODES_KEPT: usize = 32;
-/// Nodes above leaves that are read at once. Each lies in a frame of its own, so a far store would be waited for once for each GiB of a disk.
+/// Level 1 nodes read concurrently. Each is in its own frame, so serial reads would cost one round trip per GiB of disk.
 const NODES_AT_ONCE: u64 = NODES_KEPT as u64 / 2;
 
 /// The level of a node, and its index there.
@@ -30,13 +30,13 @@ pub trait NodeSource: Send + Sync {
     /// The node or leaf `id`, which was at `hint` when its parent was written. The bytes are checked by the caller.
     async fn node(&self, id: ChunkId, hint: Location) -> Result<Bytes>;
 
-    /// The places that a new recipe gives for pieces that the recipe before has at these, in their order. None: the same ones.
+    /// The current locations of pieces that the previous recipe has at these hints, in order. `None`: keep the hints.
     async fn places_now(&self, _hints: &[Location]) -> Option<Vec<Location>> {
         None
     }
 }
 
-/// The recipe of one disk, read as far as asked.
+/// The recipe of one disk, read lazily.
 pub struct Tree {
     root: Root,
     keys: IdKeys,
@@ -56,7 +56,7 @@ impl Tree {
         }
     }
 
-    /// The root.
+    /// The root that the tree was opened with.
     pub fn root(&self) -> &Root {
         &self.root
     }
@@ -130,7 +130,7 @@ impl Tree {
         Leaf::decode(&bytes, &self.keys, child.id, self.root.grains(segment)).doing(doing)
     }
 
-    /// As [`Self::read_leaf`], for a new recipe: the leaf leads to where its chunks are now. Also returns whether that changed it.
+    /// Like [`Self::read_leaf`], but updates the hints to the chunks' current locations. Also returns whether any hint changed.
     pub async fn read_leaf_anew(&self, segment: u64, child: Child) -> Result<(Leaf, bool)> {
         let mut leaf = self.read_leaf(segment, child).await?;
         let places = self.source.places_now(&leaf.hints()).await;
@@ -176,7 +176,7 @@ impl Tree {
         Ok(found)
     }
 
-    /// Reads these nodes of level 1, and keeps them.
+    /// Prefetches these level 1 nodes into the cache.
     async fn read_at_once(&self, nodes: Range<u64>) -> Result<()> {
         let mut reads = Vec::new();
         for index in nodes {
@@ -189,9 +189,8 @@ impl Tree {
     }
 }
 
-/// The ranges (byte offset, length) in which two disks differ, as far as chunks tell: ascending, merged where they touch.
-///
-/// Reads only nodes and leaves whose names differ.
+/// The ranges (byte offset, length) in which two disks differ, at chunk granularity. They ascend, and adjacent ones are merged.
+/// Reads only nodes and leaves whose ids differ.
 pub async fn diff(a: &Tree, b: &Tree) -> Result<Vec<(u64, u64)>> {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     if a.root.id == b.root.id {
@@ -203,14 +202,14 @@ pub async fn diff(a: &Tree, b: &Tree) -> Result<Vec<(u64, u64)>> {
     };
     let (small, large) = (a.root.size.min(b.root.size), a.root.size.max(b.root.size));
     let top = a.root.depth.min(b.root.depth);
-    // The children to compare. The last one comes next.
+    // A stack of the children to compare.
     let mut todo: Vec<(u8, u64)> = (0..a.width(top).min(b.width(top)))
         .rev()
         .map(|index| (top, index))
         .collect();
     while let Some((level, index)) = todo.pop() {
         let (left, right) = (a.child(level, index).await?, b.child(level, index).await?);
-        // Nodes with equal names cover equal numbers of grains. The last node of a shorter disk has another name anyway.
+        // Nodes with equal ids cover equal numbers of grains. The last node of a shorter disk has another id anyway.
         if left.map(|c| c.id) == right.map(|c| c.id) {
             continue;
         }
@@ -250,7 +249,7 @@ pub async fn diff(a: &Tree, b: &Tree) -> Result<Vec<(u64, u64)>> {
     Ok(ranges)
 }
 
-/// One name for each grain: chunk and the grain's number in it.
+/// For each grain, its chunk's id and its index within the chunk.
 fn flatten(leaf: Option<Leaf>, grains: u32) -> Vec<Option<(ChunkId, u32)>> {
     let Some(leaf) = leaf else {
         return vec![None; grains as usize];

@@ -7,10 +7,10 @@ use zstd::zstd_safe::CParameter;
 
 use crate::error::FormatError;
 
-/// How a frame's plaintext is coded.
+/// The compression of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Codec {
-    /// As it is.
+    /// Uncompressed.
     Raw = 0,
     /// One zstd frame (RFC 8878).
     Zstd = 1,
@@ -26,14 +26,14 @@ impl Codec {
     }
 }
 
-/// A frame's plaintext, coded, before it is sealed.
+/// A frame's contents after compression and before encryption.
 #[derive(Debug)]
 pub struct Compressed {
-    /// How.
+    /// The codec of `bytes`.
     pub codec: Codec,
     /// Length of the plaintext, bytes.
     pub plain_length: u32,
-    /// The coded bytes.
+    /// The compressed bytes, or the plaintext for a raw frame.
     pub bytes: Vec<u8>,
 }
 
@@ -43,7 +43,7 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// Room that [`compress_into`] wants for a plaintext of that length.
+/// The buffer capacity that [`compress_into`] needs for a plaintext of that length.
 pub fn compressed_room(plain: usize) -> usize {
     zstd::zstd_safe::compress_bound(plain)
 }
@@ -67,7 +67,7 @@ pub fn compress_into(plain: &[u8], level: i32, mut bytes: Vec<u8>) -> Compressed
         if !matches!(kept, Some((at, _)) if *at == level) {
             let mut compressor = Compressor::new(level).expect("zstd makes a context");
             if level == 1 {
-                // For disks of virtual machines this gives results 1.9 % smaller than zstd's own choice for our frame size (7), in the same time.
+                // For VM disks, this compresses 1.9 % better than zstd's default for our frame size (7), at the same speed.
                 compressor.set_parameter(CParameter::MinMatch(6)).expect("6 is allowed");
             }
             *kept = Some((level, compressor));
@@ -91,8 +91,7 @@ pub fn compress_into(plain: &[u8], level: i32, mut bytes: Vec<u8>) -> Compressed
     }
 }
 
-/// Reverses [`compress`] into an empty buffer. The result has exactly `plain_length` bytes, and the buffer never grows
-/// beyond that.
+/// Reverses [`compress`] into an empty buffer. The result has exactly `plain_length` bytes, and the buffer never grows beyond that.
 pub(crate) fn decompress(
     codec: Codec,
     coded: &[u8],

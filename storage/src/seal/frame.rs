@@ -1,13 +1,13 @@
-//! Frames: a header of 28 readable bytes, then the encrypted data and a tag.
+//! Frames: a clear header of 28 bytes, then the encrypted data and a tag.
 //!
 //! ```text
 //! 0 magic "TFRM" · 4 number u32 · 8 kind u8 · 9 codec u8 · 10 zero u16 · 12 plain length u32 · 16 sealed length u32 (ciphertext and tag)
 //! 20 zero u32 · 24 crc32c u32 of bytes 0..24 and of the ciphertext and tag
 //! ```
-//! The cipher is AES-256-GCM. The key follows from the object's whole header, with its random salt, and differs for each kind of frame. The
-//! nonce is the frame's number, which its writer uses once in each object. So no nonce is stored, and no key meets a nonce twice. If an
+//! The cipher is AES-256-GCM. The key is derived from the object's whole header, with its random salt, and differs for each kind of frame. The
+//! nonce is the frame's number, which its writer uses once in each object. So no nonce is stored, and no key is used with a nonce twice. If an
 //! attempt is repeated with other bytes, the new object has another salt. The associated data are the object's header and name, and the
-//! frame's header without its checksum. So nobody can move a frame to another place or object unnoticed. Checking the checksum needs no key.
+//! frame's header without its checksum. So nobody can move a frame to another position or object unnoticed. Checking the checksum needs no key.
 
 use std::cell::RefCell;
 
@@ -24,7 +24,7 @@ use crate::keys::{Key, KeyError, Keyring};
 /// Length of a frame's clear header, bytes.
 pub const FRAME_HEADER: usize = 28;
 const TAG: usize = 16;
-/// What a frame adds to its coded bytes.
+/// Bytes that header and tag add to a frame's compressed contents.
 pub const FRAME_OVERHEAD: usize = FRAME_HEADER + TAG;
 const MAGIC: [u8; 4] = *b"TFRM";
 /// Bytes of the header before the checksum.
@@ -40,21 +40,21 @@ pub enum FrameKind {
     Data = 1,
     /// Leaves and nodes of recipes.
     Recipe = 2,
-    /// The list of what a pack holds.
+    /// A pack's table of contents.
     Footer = 3,
-    /// A manifest.
+    /// The description of a recovery point.
     Manifest = 4,
     /// An index segment.
     Segment = 5,
-    /// A catalogue.
+    /// A cluster's policies, items and holds.
     Catalogue = 6,
     /// A piece of a checkpoint of index slots.
     Checkpoint = 7,
-    /// A list of packs, or a part of it.
+    /// A pack list, or a part of it.
     List = 8,
-    /// Where the needed pieces of a gone pack are.
+    /// The new locations of the live pieces of a gone pack.
     Moved = 9,
-    /// What one part of a cycle found out for the next ones.
+    /// A step result of a garbage collection run.
     Paper = 10,
 }
 
@@ -111,9 +111,9 @@ impl FrameKind {
 pub struct FrameHeader {
     /// Its number in the object.
     pub number: u32,
-    /// What it holds.
+    /// The kind of contents, which selects the key.
     pub kind: FrameKind,
-    /// How it is coded.
+    /// The compression of the plaintext.
     pub codec: Codec,
     /// Length of its plaintext, bytes.
     pub plain_length: u32,
@@ -134,10 +134,7 @@ impl FrameHeader {
         bytes
     }
 
-    /// Reads and bounds one.
-    ///
-    /// # Errors
-    /// Truncated, foreign, unsupported or over the bounds of its kind.
+    /// Parses a header, and checks its lengths against the bounds of its kind.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         let what = "frame header";
         let Some(bytes) = bytes.first_chunk::<FRAME_HEADER>() else {
@@ -176,10 +173,7 @@ impl FrameHeader {
         FRAME_HEADER + self.sealed_length as usize
     }
 
-    /// Checks the checksum over a whole frame; needs no key.
-    ///
-    /// # Errors
-    /// [`FormatError::Truncated`] or [`FormatError::Checksum`].
+    /// Verifies the checksum of a whole frame. Needs no key.
     pub fn check(&self, frame: &[u8]) -> Result<(), FormatError> {
         let Some(sealed) = frame.get(FRAME_HEADER..self.length()) else {
             return Err(FormatError::truncated("frame", self.length(), frame.len()));
@@ -195,7 +189,7 @@ impl FrameHeader {
     }
 }
 
-/// A frame that has its place in a buffer, and is not encrypted yet.
+/// A frame that was copied into a buffer, and is not encrypted yet.
 #[must_use]
 pub(crate) struct Laid {
     header: FrameHeader,
@@ -216,10 +210,7 @@ impl std::fmt::Debug for ObjectSeal {
 }
 
 impl ObjectSeal {
-    /// Derives the keys of the object `name` that starts with `header`.
-    ///
-    /// # Errors
-    /// When the key ring lacks the generation, or the header was not made under this vault's keys.
+    /// Derives the keys of the object `name` that starts with `header`. Fails if the key ring lacks the generation, or the key check fails.
     pub fn new(keyring: &Keyring, header: &ObjectHeader, name: &str) -> Result<Self> {
         let generation = keyring.generation(header.generation)?;
         if !header.is_of_key(&generation.meta) {
@@ -264,13 +255,8 @@ impl ObjectSeal {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    /// Seals coded bytes as the frame `number`; each number once per object.
-    ///
-    /// # Errors
-    /// When the key ring has no key for this kind.
-    ///
-    /// # Panics
-    /// When the plaintext is over the bound of its kind.
+    /// Encrypts compressed bytes as frame `number`. Use each number only once per object, because it is the nonce.
+    /// Fails if the key ring has no key for this kind. Panics if the plaintext exceeds the kind's bound.
     pub fn seal(&self, kind: FrameKind, number: u32, coded: &Compressed) -> Result<Vec<u8>> {
         let mut frame = BytesMut::new();
         self.seal_onto(kind, number, coded, &mut frame)?;
@@ -284,7 +270,7 @@ impl ObjectSeal {
         Ok(())
     }
 
-    /// The first half of [`seal_onto`](Self::seal_onto): appends the coded bytes, with room for header and tag.
+    /// The first half of [`seal_onto`](Self::seal_onto): appends the compressed bytes, with space for header and tag.
     pub(crate) fn lay(&self, kind: FrameKind, number: u32, coded: &Compressed, buffer: &mut BytesMut) -> Result<Laid> {
         assert!(
             coded.plain_length as usize <= kind.plain_max(),
@@ -306,7 +292,7 @@ impl ObjectSeal {
         Ok(Laid { header, start })
     }
 
-    /// The second half: encrypts the frame in the buffer that it was laid into.
+    /// The second half: encrypts the frame in place, in the buffer that `lay` appended it to.
     #[expect(clippy::needless_pass_by_value, reason = "encrypting twice would decrypt")]
     pub(crate) fn encrypt(&self, laid: Laid, buffer: &mut [u8]) {
         let Laid { header, start } = laid;
@@ -323,10 +309,8 @@ impl ObjectSeal {
         head[BEFORE_CRC..].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Opens a frame: checksum, tag, then decompression to exactly the length that the tag covers.
-    ///
-    /// # Errors
-    /// By cause; a checksum that is right with a tag that is wrong is [`FormatError::Authentication`].
+    /// Verifies a frame's checksum and tag, then decompresses it to exactly the authenticated length.
+    /// A correct checksum with a wrong tag gives [`FormatError::Authentication`].
     pub fn open(&self, frame: &[u8]) -> Result<(FrameHeader, Vec<u8>)> {
         self.open_into(frame, Vec::new())
     }
@@ -355,7 +339,7 @@ thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What a thread keeps of it.
+/// The capacity of `SCRATCH` that a thread keeps.
 const SCRATCH_MAX: usize = FRAME_CHUNKS_PLAIN_MAX;
 
 #[cfg(test)]

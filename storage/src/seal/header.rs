@@ -1,10 +1,10 @@
-//! The readable header of every encrypted object, 96 bytes. It says what the object is, to whom it belongs, and which keys open it.
+//! The 96-byte clear header of every encrypted object. It has the object's kind, vault, writer and key generation.
 //!
 //! ```text
 //!  0 magic "TRES" · 4 version u16 · 6 kind u16 · 8 vault id 16 · 24 cluster u64 · 32 session u64 · 40 part u64
 //! 48 seq u32 · 52 key generation u32 · 56 salt 16 · 72 key check 16 · 88 zero 8
 //! ```
-//! The object's keys and the associated data of its frames depend on all of it. So nobody can change a single bit.
+//! The object's keys and the associated data of its frames depend on the whole header. So any change is detected.
 
 use tresor_vocabulary::ids::{SessionId, VaultId, random_bytes};
 
@@ -16,7 +16,7 @@ use crate::keys::{Generation, Key};
 pub const OBJECT_HEADER: usize = 96;
 const MAGIC: [u8; 4] = *b"TRES";
 const VERSION: u16 = 1;
-/// What the key check covers.
+/// Length of the header prefix that the key check covers.
 const CHECKED: usize = 72;
 
 /// What an object is, by its number in the format.
@@ -28,15 +28,15 @@ pub enum ObjectKind {
     Manifest = 2,
     /// Footers of packs.
     Segment = 3,
-    /// What manifests do not say.
+    /// A cluster's policies, items and holds.
     Catalogue = 4,
     /// A piece of a checkpoint of index slots.
     Checkpoint = 5,
-    /// Which packs are good, struck or gone.
+    /// A pack list: which packs are good, condemned or gone.
     List = 6,
-    /// Where the needed pieces of a gone pack are.
+    /// The new locations of the live pieces of a gone pack.
     Moved = 7,
-    /// What one part of a cycle found out for the next ones.
+    /// A step result of a garbage collection run.
     Paper = 8,
 }
 
@@ -56,22 +56,22 @@ impl ObjectKind {
     }
 }
 
-/// The header.
+/// The decoded clear header of an encrypted object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObjectHeader {
-    /// What the object is.
+    /// The kind of contents.
     pub kind: ObjectKind,
-    /// Its vault.
+    /// The vault that the object belongs to.
     pub vault: VaultId,
-    /// Who wrote it.
+    /// The writer that sealed the object.
     pub writer: Writer,
     /// The pack's, segment's or piece's number; 0 for others.
     pub seq: u32,
     /// The generation of keys that it is sealed under.
     pub generation: Generation,
-    /// Drawn for each object, so that its keys are its own.
+    /// Random for each object, so that its keys are unique.
     pub salt: [u8; 16],
-    /// Tells the wrong key from damage.
+    /// The key check value, which distinguishes a wrong key from damage.
     pub check: [u8; 16],
 }
 
@@ -103,7 +103,7 @@ impl ObjectHeader {
         self.check == self.check_under(meta)
     }
 
-    /// Its 96 bytes.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; OBJECT_HEADER] {
         let mut bytes = [0; OBJECT_HEADER];
         bytes[0..4].copy_from_slice(&MAGIC);
@@ -120,10 +120,7 @@ impl ObjectHeader {
         bytes
     }
 
-    /// Reads one from the start of an object.
-    ///
-    /// # Errors
-    /// Truncated, foreign, of a newer version, or contradicting itself.
+    /// Parses the header at the start of an object.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         let what = "object header";
         let Some(bytes) = bytes.first_chunk::<OBJECT_HEADER>() else {
@@ -150,10 +147,7 @@ impl ObjectHeader {
         })
     }
 
-    /// Refuses the header of another object than the one asked for.
-    ///
-    /// # Errors
-    /// [`FormatError::Mismatch`].
+    /// Checks that this is the header of the requested object. Otherwise fails with [`FormatError::Mismatch`].
     pub fn expect(&self, kind: ObjectKind, vault: VaultId, writer: Option<(Writer, u32)>) -> Result<(), FormatError> {
         let differs = |what, expected: String, found: String| Err(FormatError::Mismatch(what, expected, found));
         if self.vault != vault {

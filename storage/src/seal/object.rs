@@ -23,13 +23,7 @@ pub(super) fn frame_kind(kind: ObjectKind) -> FrameKind {
     }
 }
 
-/// Seals a one-part object.
-///
-/// # Errors
-/// When the key ring lacks its newest generation's keys.
-///
-/// # Panics
-/// When `kind` is a pack, or the plaintext over its bound.
+/// Compresses and encrypts a one-part object under the newest key generation. Panics for a pack, or a plaintext over its kind's bound.
 pub fn seal_object(
     keyring: &Keyring,
     kind: ObjectKind,
@@ -56,13 +50,7 @@ pub fn seal_object(
     Ok(object.into())
 }
 
-/// Opens a one-part object and checks that it is the one asked for; also returns its header.
-///
-/// # Errors
-/// By cause; bytes after the frame are refused too.
-///
-/// # Panics
-/// When `kind` is a pack.
+/// Decrypts a one-part object, and checks that it is the requested one and has no trailing bytes. Panics if `kind` is a pack.
 pub fn open_object(
     keyring: &Keyring,
     kind: ObjectKind,

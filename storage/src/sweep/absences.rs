@@ -1,4 +1,4 @@
-//! Says which packs are rightly missing, to readers that do not know the log: they verify a store, or make an index from it.
+//! Tells which missing packs garbage collection explains. Verify and index rebuilds use it, because they have no access to the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,28 +9,22 @@ use crate::ids::{ListId, PackId};
 use crate::vault::claim::list_claims;
 use crate::vault::{Vault, names};
 
-/// How often the names are read again, because a list was deleted after it was listed.
+/// Maximum number of listings, if pack lists are deleted before they are read.
 const LISTINGS_MAX: u32 = 3;
 
-/// The newest list in a store. Several attempts at a cycle may each have put one.
+/// The newest pack lists in a store. Several attempts at a garbage collection run may each have written one.
 #[derive(Debug, Default)]
 pub struct Absences(BTreeMap<ListId, List>);
 
 impl Absences {
-    /// Reads the newest list of a store.
-    ///
-    /// # Errors
-    /// Those of the store; damage.
+    /// Reads the newest pack lists of a store.
     pub async fn read(vault: &Vault) -> Result<Self> {
         let mut absences = Self::default();
         absences.renew(vault).await?;
         Ok(absences)
     }
 
-    /// Reads a list that was put since.
-    ///
-    /// # Errors
-    /// Those of the store; damage. What was known stays.
+    /// Reads pack lists that were written since. After an error, the known lists stay.
     pub async fn renew(&mut self, vault: &Vault) -> Result<()> {
         for _ in 0..LISTINGS_MAX {
             let newest = newest(vault).await?;
@@ -58,13 +52,13 @@ impl Absences {
         self.0.values().flat_map(List::good)
     }
 
-    /// Whether it is right that the store does not have a pack: no point needs it, or what points need was moved.
+    /// Whether a pack may be missing from the store: no point needs it, or its live pieces were moved.
     pub fn explain(&self, pack: PackId) -> bool {
         self.0.values().any(|list| list.explains_absence(pack))
     }
 }
 
-/// The lists of the newest cycle of whoever holds the vault, or of the last holder that had any.
+/// The lists of the newest run of the vault's holder, or of the last holder that had any.
 async fn newest(vault: &Vault) -> Result<BTreeSet<ListId>> {
     let claims = list_claims(vault.backend.as_ref()).await?.listed;
     let lists = list(vault.backend.as_ref(), names::LISTS, names::parse_list).await?;

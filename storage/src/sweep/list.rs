@@ -1,4 +1,4 @@
-//! Lists: which packs are good, struck or gone.
+//! Pack lists: which packs are good, condemned or gone.
 //!
 //! ```text
 //! list     version u32 (1) · cluster u64 · begin u64 · session u64 · sessions open at Begin u32 × u64 · former clusters u32 × u64
@@ -6,8 +6,8 @@
 //!          · strikes u32 × { at u64 · a set } · forgotten u32 × { entry u64 · a set } · points u32 × 16 bytes
 //! object   parts u32 × { length u32 · BLAKE3 32 } · the list, if it has no parts
 //! ```
-//! A set of packs is encoded as in checkpoints. All numbers and ids ascend, so a list has only one form. A list with more than 15 MiB is in parts, each
-//! an object of its own. They are put first, so whoever finds the list finds all of it.
+//! A set of packs is encoded as in checkpoints. All numbers and ids ascend, so a list has only one encoding. A list above 15 MiB is split into
+//! parts, each a separate object. The parts are written first, so a visible list is always complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,37 +24,37 @@ use crate::vault::{Vault, names};
 
 const VERSION: u32 = 1;
 const WHAT: &str = "list of packs";
-/// Bytes of a list in one object.
+/// Maximum bytes of a list in one object.
 const PART_MAX: usize = 15 << 20;
-/// Parts of a list: three million points take four of them, and a thousand million packs some more.
+/// Maximum parts of a list. Three million points take four, and a billion packs some more.
 const PARTS_MAX: usize = 256;
 
-/// What a list says of a pack.
+/// The status of a pack in a pack list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     /// Indexes may answer with it.
     Good,
-    /// Indexes hide it from all sessions that open after the strike. Readers still follow hints into it.
+    /// Condemned: indexes hide it from all sessions that open afterwards. Readers still follow hints into it.
     Struck {
-        /// The log index at which the strike counted. 0: this list strikes it, and does not know yet.
+        /// The log index at which it was condemned. 0: this list condemns it, so the index is not known yet.
         at: u64,
     },
     /// It is being deleted.
     Gone,
 }
 
-/// Which packs of a vault are good, struck or gone, and what that rests on.
+/// Which packs of a vault are good, condemned or gone, and the sessions and points that this is based on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct List {
-    /// Its name.
+    /// The run and attempt that wrote the list.
     pub id: ListId,
     /// Sessions of its cluster that were open at Begin. Their packs are good, like those of later sessions.
     pub open: BTreeSet<SessionId>,
     /// Clusters that had held the vault before. All their sessions had ended.
     pub former: BTreeSet<ClusterId>,
-    /// Attempts of this cycle whose papers say what was moved where.
+    /// The attempts of this run whose step results record the moves.
     pub moves: BTreeSet<SessionId>,
-    /// Points that the marks saw. ◆ For whoever takes the vault over, no other manifest of an ended session counts.
+    /// The points that were marked. ◆ After a takeover, no other manifest of an ended session is valid.
     pub points: BTreeSet<PointId>,
     good: Runs,
     gone: Runs,
@@ -63,7 +63,7 @@ pub struct List {
 }
 
 impl List {
-    /// One without packs.
+    /// Creates a list without packs.
     pub fn new(id: ListId) -> Self {
         Self {
             id,
@@ -78,9 +78,9 @@ impl List {
         }
     }
 
-    /// The same list as a store has to read it that became the main one before it had what was moved: the packs that the list calls gone are only struck by it.
+    /// Turns the gone packs back into packs that this list condemns. This is for a replica that became the main store before it had the moved data.
     ///
-    /// ◆ So these are marked and moved again if points need them. What was moved out of them may be in no store any more.
+    /// ◆ So these packs are marked and moved again if points need them. The earlier moved copies may no longer exist in any store.
     #[must_use]
     pub fn returned(mut self) -> Self {
         let gone = std::mem::take(&mut self.gone);
@@ -91,10 +91,7 @@ impl List {
         self
     }
 
-    /// Adds a pack.
-    ///
-    /// # Panics
-    /// When it does not stand behind all packs of its writer that were added: then it might have two standings.
+    /// Adds a pack. Panics unless each writer's packs come in ascending order, because a pack might otherwise get two statuses.
     pub fn add(&mut self, pack: PackId, standing: Standing) {
         let set = match standing {
             Standing::Good => &mut self.good,
@@ -104,10 +101,7 @@ impl List {
         assert!(set.push(pack), "packs are added in their order");
     }
 
-    /// Notes that a pack has data that only forgotten points needed. `entry` is the oldest entry of the log that forgot one of them.
-    ///
-    /// # Panics
-    /// As [`Self::add`].
+    /// Records that a pack has data that only forgotten points needed. `entry` is the oldest log entry that forgot one. Panics like [`Self::add`].
     pub fn add_forgotten(&mut self, pack: PackId, entry: u64) {
         let set = self.forgotten.entry(entry).or_default();
         assert!(set.push(pack), "packs are added in their order");
@@ -118,14 +112,14 @@ impl List {
         if writer.cluster == self.id.cluster {
             return writer.session.0 < self.id.begin && !self.open.contains(&writer.session);
         }
-        // Clusters that it does not know took the vault over later.
+        // Clusters that the list does not know took the vault over later.
         self.former.contains(&writer.cluster)
     }
 
-    /// What it says of a pack.
+    /// The status of a pack.
     ///
-    /// ◆ A pack that it lacks, although its session had ended at Begin, counts as struck by it. It arrived after the names were read, so the marks of this
-    /// cycle and the next one do not protect what relies on it.
+    /// ◆ An unlisted pack whose session had ended at Begin counts as condemned by this list. It arrived after the store was listed, so the marks of
+    /// this run and the next one do not protect data that relies on it.
     pub fn standing(&self, pack: PackId) -> Standing {
         if self.good.contains(pack) {
             return Standing::Good;
@@ -146,10 +140,9 @@ impl List {
         self.standing(pack) == Standing::Good || (!self.has(pack) && !holds(Rule::Absent))
     }
 
-    /// The entry of a log at which the strike of a pack counted. None: it is not struck. `counted` is the entry at which this list counted, or was taken
-    /// over.
+    /// The log index at which a pack was condemned, if it was. `counted` is the log index at which this list took effect, or was taken over.
     ///
-    /// ◆ Entries of another cluster's log mean nothing in the log of `reader`. But all these strikes came before it took the list over.
+    /// ◆ Positions in another cluster's log mean nothing in the log of `reader`. But all these condemnations happened before it took the list over.
     pub fn struck_at(&self, pack: PackId, counted: u64, reader: ClusterId) -> Option<u64> {
         match self.standing(pack) {
             Standing::Struck { at } if at != 0 && reader == self.id.cluster => Some(at),
@@ -158,19 +151,18 @@ impl List {
         }
     }
 
-    /// Whether it says anything of a pack.
     fn has(&self, pack: PackId) -> bool {
         let mut sets = [&self.good, &self.gone].into_iter().chain(self.struck.values());
         sets.any(|packs| packs.contains(pack))
     }
 
-    /// Whether it is right that the store does not have this pack: it was let go by this list or an earlier one, or no point needs it.
+    /// Whether the pack may be missing from the store: this list or an earlier one deleted it, or no point needs it.
     pub fn explains_absence(&self, pack: PackId) -> bool {
         let is_kept = self.good.contains(pack) || self.struck.values().any(|packs| packs.contains(pack));
         self.had_ended(pack.writer) && !is_kept
     }
 
-    /// Whether a manifest that is in the store counts for whoever takes the vault over: the marks saw its point, or its session had not ended at Begin.
+    /// Whether a stored manifest is valid after a takeover: its point was marked, or its session had not ended at Begin.
     pub fn counts(&self, point: PointId, writer: Writer) -> bool {
         self.points.contains(&point) || !self.had_ended(writer) || !holds(Rule::Late)
     }
@@ -185,13 +177,13 @@ impl List {
         self.gone.each()
     }
 
-    /// Struck packs by the log index at which the strike counted; 0: this list strikes them.
+    /// Condemned packs with the log index of their condemnation. 0: this list condemns them.
     pub fn struck(&self) -> impl Iterator<Item = (u64, PackId)> {
         let strikes = self.struck.iter();
         strikes.flat_map(|(at, packs)| packs.each().map(|pack| (*at, pack)))
     }
 
-    /// The oldest entry of the log of which data are left that only forgotten points needed. What goes with this list counts as gone.
+    /// The oldest log entry whose forgotten points still have data of their own in the store. Packs that this list deletes do not count.
     pub fn oldest_forgotten(&self) -> Option<u64> {
         let mut entries = self.forgotten.iter();
         let left = entries.find(|(_, packs)| packs.each().any(|pack| !self.gone.contains(pack)));
@@ -204,7 +196,7 @@ impl List {
         entries.flat_map(|(entry, packs)| packs.each().map(|pack| (*entry, pack)))
     }
 
-    /// Its bytes.
+    /// Encodes the list in its canonical form.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = VERSION.to_le_bytes().to_vec();
         for number in [self.id.cluster.0, self.id.begin, self.id.session.0] {
@@ -227,10 +219,7 @@ impl List {
         bytes
     }
 
-    /// Reads the list of that name. Memory is bounded by the number of bytes.
-    ///
-    /// # Errors
-    /// [`FormatError::Unsupported`] for another version; else what is wrong with it.
+    /// Decodes a list, and checks that it has this `id`. The input's length bounds the memory use.
     pub fn decode(id: ListId, bytes: &[u8]) -> Result<Self, FormatError> {
         let mut rest = bytes;
         let rest = &mut rest;
@@ -303,10 +292,7 @@ fn decode_sets(rest: &mut &[u8]) -> Result<BTreeMap<u64, Runs>, FormatError> {
     Ok(sets)
 }
 
-/// Puts a list, its parts first. Returns the bytes put.
-///
-/// # Errors
-/// Those of the store. A list that the log does not hear of means nothing.
+/// Uploads a list, its parts first, and returns the bytes written. The list has no effect until the log records it.
 pub async fn put_list(vault: &Vault, list: &List) -> Result<u64> {
     let (writer, list_bytes) = (list.id.writer(), list.encode());
     let parts: Vec<&[u8]> = match list_bytes.len() > PART_MAX {
@@ -331,10 +317,7 @@ pub async fn put_list(vault: &Vault, list: &List) -> Result<u64> {
     Ok(bytes)
 }
 
-/// Checks the object of a list by itself.
-///
-/// # Errors
-/// What is wrong with it.
+/// Checks the head object of a list without reading its parts.
 pub(crate) fn check_head(id: ListId, mut head: &[u8]) -> Result<(), FormatError> {
     match take_u32(&mut head, WHAT)? {
         0 => List::decode(id, head).map(drop),
@@ -346,10 +329,7 @@ pub(crate) fn check_head(id: ListId, mut head: &[u8]) -> Result<(), FormatError>
     }
 }
 
-/// Reads a list with all its parts.
-///
-/// # Errors
-/// Those of the store; damage, also if a part is missing or is not the one that the list names.
+/// Reads a list with all its parts, and verifies their lengths and hashes.
 pub async fn read_list(vault: &Vault, id: ListId) -> Result<List> {
     let name = names::list(id);
     let doing = || format!("read {name}");

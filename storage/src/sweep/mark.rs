@@ -1,9 +1,7 @@
-//! Walks the recipes of points, and marks what they need.
+//! The mark phase: walks the recipes of points, and marks their live data. It needs only the key `K_meta`, and reads no chunks.
 //!
-//! Marks are also the memory of the walk: a leaf or node that is marked was read, and all below it was marked. So what points, disks and items share is
-//! read once. A walk reads many leaves at the same time, also those of several disks and points, because each read from an object store takes a while.
-//!
-//! It needs only the key `K_meta`, and reads no chunks.
+//! The marks are also the walk's visited set: a marked leaf or node was read, and everything below it was marked. So shared subtrees are read once.
+//! A walk reads many leaves concurrently, even across disks and points, to hide the latency of object stores.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -31,34 +29,34 @@ const NODES: usize = 32;
 /// Frames that are read at the same time.
 const READS: usize = 32;
 
-/// How a walk goes.
+/// Memory limits and callbacks for marking.
 #[derive(Clone)]
 pub struct MarkOptions {
-    /// A folder for what does not fit into memory.
+    /// The directory for marks that do not fit into memory.
     pub spill: PathBuf,
-    /// Bytes of marks in memory.
+    /// Maximum bytes of marks in memory.
     pub memory: usize,
-    /// Whether this cycle may move what points need of a pack.
+    /// Whether this run may move the live data of a pack.
     pub moving: Arc<dyn Fn(PackId) -> bool + Send + Sync>,
-    /// Whether a piece cannot be relied on: it lies in known damage, or in a pack that the list before calls gone.
+    /// Whether a piece is unreliable: it is in known damage, or in a pack that the previous list calls gone.
     pub damaged: Arc<dyn Fn(&Location) -> bool + Send + Sync>,
 }
 
-/// Marks what points need.
+/// Marks the live data of points.
 pub struct Marker {
     index: Arc<dyn ChunkIndex>,
     moves: Arc<MovedPlaces>,
     options: MarkOptions,
     reader: VaultReader,
     marked: Marked,
-    /// A walk has begun and not come to its end.
+    /// A walk began and did not finish, so the marks are incomplete.
     is_torn: bool,
 }
 
 /// A leaf or node that is to be read.
 #[derive(Debug, Clone, Copy)]
 struct Piece {
-    /// The disk that it belongs to, by its place in the walk.
+    /// The index of its disk in `Walk::disks`.
     disk: usize,
     /// 0: a leaf.
     level: u8,
@@ -81,16 +79,14 @@ enum Content {
     Node(Node),
 }
 
-/// What is walked: disks, each with its point.
+/// The disks to walk, each with its point.
 struct Walk {
     layer: u64,
     disks: Vec<(PointId, Root)>,
 }
 
 impl Marker {
-    /// Makes one that has marked nothing.
-    ///
-    /// `moves` must know all objects of `moved/` that there were after Begin.
+    /// Creates a marker without marks. `moves` must know all objects of `moved/` that existed after Begin.
     pub fn new(vault: Arc<Vault>, index: Arc<dyn ChunkIndex>, moves: Arc<MovedPlaces>, options: MarkOptions) -> Self {
         Self {
             index,
@@ -102,13 +98,12 @@ impl Marker {
         }
     }
 
-    /// Marks what the points of an item need, the newest point first.
+    /// Marks the live data of an item's points. Pass the newest point first.
     ///
-    /// # Errors
-    /// ◆ Also if a leaf or node cannot be read, because that never means that nothing is needed. The error names the point and the object.
+    /// ◆ Fails if a leaf or node is unreadable, because that never means that nothing is needed. The error names the point and the object.
     pub async fn item(&mut self, points: &[Manifest]) -> Result<()> {
         let was_torn = std::mem::replace(&mut self.is_torn, true);
-        // The newest one goes alone, so that the order of its pieces is that of its disks.
+        // Walk the newest point alone, so that its pieces are recorded in disk order.
         let (newest, older) = points.split_at(points.len().min(1));
         self.walk(NEEDED, newest).await?;
         self.walk(NEEDED, older).await?;
@@ -119,13 +114,8 @@ impl Marker {
         Ok(())
     }
 
-    /// Marks what a forgotten point needed, in a layer with the number of the `entry` that forgot it. Leaves out what cannot be read.
-    ///
-    /// # Errors
-    /// Those that another try may solve.
-    ///
-    /// # Panics
-    /// When the entry is 0, because that is the layer of points that count.
+    /// Marks the data of a forgotten point, in the layer of the log `entry` that forgot it. Skips missing or damaged recipe nodes.
+    /// Panics if `entry` is 0, which is the layer of live points.
     pub async fn forgotten(&mut self, entry: u64, point: &Manifest) -> Result<()> {
         assert_ne!(entry, NEEDED, "a forgotten point needs nothing");
         let was_torn = std::mem::replace(&mut self.is_torn, true);
@@ -139,7 +129,7 @@ impl Marker {
     /// Returns the marks.
     ///
     /// # Panics
-    /// ◆ When a call has failed or was dropped. Its marks lack something, and whoever went by them would delete it.
+    /// ◆ If an earlier call failed or was cancelled. The marks are then incomplete, and using them would delete live data.
     pub fn finish(self) -> Marked {
         assert!(!self.is_torn, "marks of a walk that did not end mean nothing");
         self.marked
@@ -167,7 +157,7 @@ impl Marker {
                 at: child.hint,
             })
         });
-        // What is deepest comes next, in the order of the disk. So little waits.
+        // Walk depth-first in disk order, which keeps the queues short.
         let mut waiting: Vec<VecDeque<Piece>> = vec![roots.collect()];
         while let Some(pieces) = waiting.last_mut() {
             let pieces = next_pieces(pieces);
@@ -182,8 +172,8 @@ impl Marker {
         Ok(())
     }
 
-    /// Where pieces are now. ◆ If one was moved, the mark belongs there, even while the old pack is still in the store: `moved/` stays only as long as marks
-    /// lead through it, and the new pack only if it has marks.
+    /// Resolves hints to current locations. ◆ A moved piece is marked at its new location, even while the old pack still exists.
+    /// A `moved/` object is kept only while marks pass through it, and the new pack only if it has marks.
     async fn places(&mut self, layer: u64, hints: &[Location]) -> Result<Vec<Location>> {
         if !holds(Rule::Follow) {
             return Ok(hints.to_vec());
@@ -200,14 +190,14 @@ impl Marker {
         Ok(places)
     }
 
-    /// Marks leaves and nodes that were not met before, and the chunks that leaves name. Returns the children of nodes.
+    /// Marks unvisited leaves and nodes, and the chunks of those leaves. Returns the children of the nodes.
     async fn pieces(&mut self, walk: &Walk, pieces: Vec<Piece>) -> Result<Vec<Piece>> {
         let hints: Vec<Location> = pieces.iter().map(|piece| piece.at).collect();
         let places = self.places(walk.layer, &hints).await?;
         let mut new = Vec::new();
         for (piece, at) in pieces.into_iter().zip(places) {
             let piece = Piece { at, ..piece };
-            // What points need that count, forgotten points did not need alone.
+            // A piece that live points need is not exclusive to forgotten points.
             let is_needed = walk.layer != NEEDED && self.marked.has_met(NEEDED, at);
             if !is_needed && self.mark(walk.layer, at, true, 1).doing(|| walk.name(&piece))? {
                 new.push(piece);
@@ -228,7 +218,7 @@ impl Marker {
         Ok(below)
     }
 
-    /// What was read of a leaf or node. If that is damaged, or in doubt, also what another copy says: its hints may differ.
+    /// Returns a leaf or node as read. If it is damaged or suspect, also returns another copy, whose hints may differ.
     async fn with_copy(
         &mut self,
         walk: &Walk,
@@ -258,7 +248,6 @@ impl Marker {
         }
     }
 
-    /// Marks chunks.
     async fn chunks(&mut self, layer: u64, chunks: &[Chunk]) -> Result<()> {
         let hints: Vec<Location> = chunks.iter().map(|chunk| chunk.at).collect();
         let places = self.places(layer, &hints).await?;
@@ -289,7 +278,7 @@ impl Marker {
 
     /// Finds other copies of damaged pieces.
     ///
-    /// ◆ Points may come to need such a copy, though no hint leads there. Without a mark it would go, and it may be the only good one.
+    /// ◆ Points may need such a copy, though no hint refers to it. Without a mark it would be deleted, and it may be the only good one.
     async fn copies(&mut self, damaged: &[(ChunkId, Location)]) -> Result<Vec<Option<Location>>> {
         let mut copies = Vec::with_capacity(damaged.len());
         for batch in damaged.chunks(INDEX_BATCH) {
@@ -309,7 +298,7 @@ impl Marker {
         Ok(copies)
     }
 
-    /// The place of a copy that the index knows, unless that is damaged or gone, too.
+    /// The current location of a copy that the index found, unless that copy is also damaged or gone.
     async fn usable(&mut self, lost: Location, found: Location) -> Result<Option<Location>> {
         let at = self.places(NEEDED, &[found]).await?[0];
         if at == lost || (self.options.damaged)(&at) {
@@ -323,7 +312,7 @@ impl Marker {
         }
     }
 
-    /// Reads leaves and nodes, each frame once. Answers in their order.
+    /// Reads leaves and nodes, each frame once. Returns the results in the order of `pieces`.
     async fn read(&self, walk: &Walk, pieces: &[Piece]) -> Vec<Result<(u32, Content)>> {
         let mut frames: BTreeMap<(PackId, u32), Vec<usize>> = BTreeMap::new();
         for (number, piece) in pieces.iter().enumerate() {
@@ -347,7 +336,7 @@ impl Marker {
         read.collect()
     }
 
-    /// Reads those of the pieces that are in one frame. The reader keeps the frame for the next one.
+    /// Reads the pieces that share one frame. The reader caches the frame between them.
     async fn read_frame(
         &self,
         walk: &Walk,
@@ -383,7 +372,7 @@ impl Marker {
 }
 
 impl Walk {
-    /// Says for whom a piece is read.
+    /// Describes the read for an error message.
     fn name(&self, piece: &Piece) -> String {
         let what = match piece.level {
             0 => "leaf",
@@ -424,13 +413,13 @@ impl Walk {
 }
 
 impl Chunk {
-    /// Says for whom it is marked.
+    /// Describes the marking for an error message.
     fn name(&self) -> String {
         format!("mark chunk {}, which point {} needs", self.id, self.point)
     }
 }
 
-/// The chunks of files that are kept with a point.
+/// The chunks of a point's attachments.
 fn attachments(point: &Manifest) -> Vec<Chunk> {
     let chunk = |part: &Attachment| {
         let grains = part.size.div_ceil(u64::from(GRAIN));
@@ -444,7 +433,7 @@ fn attachments(point: &Manifest) -> Vec<Chunk> {
     point.attachments.iter().map(chunk).collect()
 }
 
-/// Takes as many pieces as are read together.
+/// Takes the next batch of pieces to read.
 fn next_pieces(waiting: &mut VecDeque<Piece>) -> Vec<Piece> {
     let (mut next, mut share) = (Vec::new(), 0);
     while let Some(piece) = waiting.front()

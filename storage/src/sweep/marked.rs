@@ -1,4 +1,4 @@
-//! What points need, pack by pack. What does not fit into memory waits in sorted runs on a disk.
+//! The marks of a garbage collection run, by pack. Marks that exceed the memory limit spill to disk as sorted runs.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Range;
@@ -16,23 +16,23 @@ use crate::index::runs::{take_u32, take_u64};
 use crate::tasks::finished;
 use crate::vault::{Vault, VaultError};
 
-/// The layer of what points need that count. Other layers have the number of the entry that forgot their points.
+/// The layer of live points. Every other layer has the number of the log entry that forgot its points.
 pub(super) const NEEDED: u64 = 0;
 
-/// Memory of a pack, a frame, and a range of places, as maps keep them.
+/// Memory per pack, frame and range of places, including map overhead.
 const PACK_BYTES: usize = 150;
 const FRAME_BYTES: usize = 110;
 const RANGE_BYTES: usize = 12;
-/// Memory of a place in the order of moves.
+/// Memory per location in the move order.
 const PLACE_BYTES: usize = size_of::<Location>();
-/// Places of one paper, and points.
+/// Maximum locations and points per step result.
 const PLACES_MAX: usize = PAPER_TARGET / PLACE_BYTES;
 const POINTS_MAX: usize = PAPER_TARGET / size_of::<PointId>();
 
-/// A pack and a layer: the order in which needs are told.
+/// A pack and a layer. Marks are sorted by this key.
 type Key = (PackId, u64);
 
-/// Needs in memory.
+/// The marks that are in memory.
 #[derive(Debug, Default)]
 struct Heap {
     packs: BTreeMap<Key, PackNeeds>,
@@ -82,26 +82,26 @@ fn frame_bytes(needs: &PackNeeds, frame: u32) -> usize {
     frame.map_or(0, |frame| FRAME_BYTES + frame.places.ranges().count() * RANGE_BYTES)
 }
 
-/// What points need, and what else a walk over their recipes found.
+/// The result of marking: live pieces, move order, followed `moved/` objects and walked points.
 #[derive(Debug, Default)]
 pub struct Marked {
     folder: PathBuf,
     memory: usize,
-    /// ◆ Whoever finds a leaf or node here has met it, and all below it. So these stay in memory longer than chunks.
+    /// ◆ A leaf or node in here counts as visited, with everything below it. So these marks spill later than those of chunks.
     recipes: Heap,
     chunks: Heap,
     order: Vec<Location>,
     followed: BTreeSet<PackId>,
     points: BTreeSet<PointId>,
     spill: Option<Spill>,
-    /// Sections of needs, each sorted.
+    /// Sections of the spill file with marks, each sorted.
     runs: Vec<Range<u64>>,
-    /// Sections of the order, in their order.
+    /// Sections of the spill file with the move order, in sequence.
     places: Vec<Range<u64>>,
 }
 
 impl Marked {
-    /// Nothing yet. What needs more than `memory` bytes waits in a file in `folder`.
+    /// Creates an empty set. Marks beyond `memory` bytes spill to a file in `folder`.
     pub(super) fn new(folder: &Path, memory: usize) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -110,10 +110,7 @@ impl Marked {
         }
     }
 
-    /// Reads what several parts of a cycle found out, and joins it.
-    ///
-    /// # Errors
-    /// Those of the store and of the folder; damage, also if hints disagree.
+    /// Reads and merges the marks of several jobs of a run. Hints that disagree count as damage.
     pub async fn read(vault: &Vault, parts: &[ListId], spill: &Path, memory: usize) -> Result<Self> {
         let mut marked = Self::new(spill, memory);
         for part in parts {
@@ -136,7 +133,7 @@ impl Marked {
             Paper::Order(places) => self.order.extend(places),
             Paper::Kept(packs) => self.followed.extend(packs),
             Paper::Points(points) => self.points.extend(points),
-            // Other parts of the cycle put these.
+            // These come from other steps of the run.
             Paper::Packs(_) | Paper::Moved(_) => {}
         }
         Ok(())
@@ -151,27 +148,26 @@ impl Marked {
         heap.add((at.pack, layer), at, is_recipe, length)
     }
 
-    /// Whether a leaf or node was met, as far as memory reaches.
+    /// Whether a leaf or node was visited. Spilled marks are not consulted.
     pub(super) fn has_met(&self, layer: u64, at: Location) -> bool {
         self.recipes.has(layer, at)
     }
 
-    /// Notes the next piece that is moved.
+    /// Appends a piece to the move order.
     pub(super) fn add_to_order(&mut self, at: Location) {
         self.order.push(at);
     }
 
-    /// Notes that hints lead through objects of `moved/`.
+    /// Records that hints pass through the `moved/` objects of these packs.
     pub(super) fn add_followed(&mut self, packs: impl IntoIterator<Item = PackId>) {
         self.followed.extend(packs);
     }
 
-    /// Notes a point that was walked.
     pub(super) fn add_point(&mut self, point: PointId) {
         self.points.insert(point);
     }
 
-    /// Writes to the disk what is too much for memory. After an error nothing is left here.
+    /// Spills marks to disk if they exceed the memory limit. An error loses all marks.
     pub(super) async fn make_room(&mut self) -> Result<()> {
         let bytes = self.recipes.bytes + self.chunks.bytes + self.order.len() * PLACE_BYTES;
         if bytes <= self.memory {
@@ -210,9 +206,8 @@ impl Marked {
         self.spill.as_ref().expect("whoever has a section has its file")
     }
 
-    /// What points need: by pack, and then by layer. Layer 0 is what points need that count. Others have the number of the entry that forgot their points.
-    ///
-    /// This may read a file.
+    /// The marks, sorted by pack and then by layer. May read the spill file.
+    /// Layer 0 is for live points. Every other layer has the number of the log entry that forgot its points.
     pub fn needs(&self) -> impl Iterator<Item = Result<(u64, PackNeeds)>> {
         let heaps = [&self.recipes, &self.chunks].map(|heap| Source::Memory(heap.packs.iter()));
         let runs = self.runs.iter().map(|run| Source::Run(self.spill().read(run.clone())));
@@ -223,9 +218,7 @@ impl Marked {
         }
     }
 
-    /// Pieces that are moved, as restores of the newest points read them. A piece may come twice.
-    ///
-    /// This may read a file.
+    /// The pieces to move, in the order in which restores of the newest points read them. A piece may come twice. May read the spill file.
     pub fn order(&self) -> impl Iterator<Item = Result<Location>> {
         let written = self.places.iter().flat_map(|section| match self.read_places(section) {
             Ok(places) => places.into_iter().map(Ok).collect::<Vec<_>>(),
@@ -243,7 +236,7 @@ impl Marked {
         }
     }
 
-    /// Packs whose objects in `moved/` hints lead through, so that these stay.
+    /// Packs whose `moved/` objects must be kept, because hints pass through them.
     pub fn followed(&self) -> &BTreeSet<PackId> {
         &self.followed
     }
@@ -253,9 +246,7 @@ impl Marked {
         &self.points
     }
 
-    /// All of it as papers, for other parts of the cycle.
-    ///
-    /// This may read a file.
+    /// All marks as step results, for the run's other jobs. May read the spill file.
     pub fn papers(&self) -> impl Iterator<Item = Result<Paper>> {
         let needs = NeedsPapers {
             needs: self.needs(),
@@ -270,7 +261,7 @@ impl Marked {
     }
 }
 
-/// Joins up to so many items at a time. An error comes in place of those that it was among.
+/// Groups items into batches of up to `max`. An error replaces its whole batch.
 fn chunked<T>(mut items: impl Iterator<Item = Result<T>>, max: usize) -> impl Iterator<Item = Result<Vec<T>>> {
     std::iter::from_fn(move || {
         let chunk: Result<Vec<T>> = items.by_ref().take(max).collect();
@@ -281,7 +272,7 @@ fn chunked<T>(mut items: impl Iterator<Item = Result<T>>, max: usize) -> impl It
     })
 }
 
-/// A row of a run: layer u64 · length u32 · the needs of a pack, as in papers.
+/// A row of a sorted run: layer u64 · length u32 · the marks of a pack, as in step results.
 fn encode_row(((_, layer), needs): (&Key, &PackNeeds)) -> Vec<u8> {
     let mut bytes = layer.to_le_bytes().to_vec();
     bytes.extend_from_slice(&[0; 4]);
@@ -293,7 +284,7 @@ fn encode_row(((_, layer), needs): (&Key, &PackNeeds)) -> Vec<u8> {
 
 const ROW: usize = 12;
 
-/// Needs that are sorted.
+/// A sorted source of marks.
 enum Source<'a> {
     Memory(btree_map::Iter<'a, Key, PackNeeds>),
     Run(Section<'a>),
@@ -316,10 +307,10 @@ impl Source<'_> {
 
 const WHAT: &str = "marks on a disk";
 
-/// Joins needs of several sources.
+/// A k-way merge of sorted sources.
 struct Needs<'a> {
     sources: Vec<Source<'a>>,
-    /// The next of each source.
+    /// The next row of each source.
     next: BTreeMap<(Key, usize), PackNeeds>,
     has_begun: bool,
 }
@@ -361,10 +352,10 @@ impl Iterator for Needs<'_> {
     }
 }
 
-/// Needs as papers, each of one layer.
+/// Groups marks into step results, each of one layer.
 struct NeedsPapers<I> {
     needs: I,
-    /// What waits for a paper, with its bytes.
+    /// The buffered marks of each layer, with their size in bytes.
     layers: BTreeMap<u64, (Vec<PackNeeds>, usize)>,
 }
 

@@ -1,11 +1,11 @@
-//! Frees the space of what no recovery point needs any more, while backups and restores run.
+//! Garbage collection: frees the data that no recovery point needs, while backups and restores run.
 //!
-//! A **cycle** marks what points need, and puts a **list**: which packs are good, struck or gone. Indexes answer only with good packs. So no new
-//! backup comes to need a struck one, and it can go when every older backup has ended. What points still need of it is moved first, and an object in
-//! `moved/` leads there.
+//! A run (a "cycle") marks the live data, and writes a **pack list** that calls each pack good, condemned (`Struck`) or gone. Indexes answer only
+//! with good packs. So no new backup can refer to a condemned pack, and it can be deleted when all older backups have ended. Its live pieces are
+//! moved first, and an object in `moved/` records their new locations. "Begin" is the log entry that starts a run.
 //!
-//! Read `list`, then `plan`, which decides, then `moved`. `mark` walks recipes, and `marked` keeps what it finds. `paper` is what the parts of a cycle
-//! tell each other, as they may run on several workers.
+//! Read `list`, then `plan`, which decides, then `moved`. `mark` walks recipes, and `marked` holds the marks. `paper` has the step results that
+//! the jobs of a run exchange, since they may run on several workers.
 
 mod absences;
 mod list;
@@ -44,20 +44,19 @@ pub use names::{Names, read_names};
 pub use paper::{FrameNeeds, KEPT_MAX, PAPER_TARGET, PackNeeds, Paper, PaperWriter, Places, read_papers};
 pub use plan::{ListNumbers, PlanInput, Planned, StruckNumbers, plan_list, plan_moves};
 
-/// Whether a struck pack may go, as far as sessions and people are concerned. Whoever asks has made sure that nothing in it is needed, or that all of
-/// that was moved.
+/// Whether open sessions and the grace period allow deleting a condemned pack. The caller has checked that all its live data, if any, was moved.
 ///
-/// `struck` is the log index at which the strike counted. `open` are the writing sessions that were open at Begin. `ripe` is the newest strike after
-/// which people had their time to stop the deletion.
+/// `struck` is the log index at which the pack was condemned. `open` are the writing sessions that were open at Begin.
+/// `ripe` is the log index of the newest condemnation whose grace period has passed.
 ///
-/// ◆ Of a session that opened before the strike, an index may have sent chunks to the pack. So all of these must have ended at Begin.
+/// ◆ An index may have pointed older sessions to the pack. So every session that opened before the condemnation must have ended at Begin.
 pub fn may_go(struck: u64, ripe: u64, open: &BTreeSet<SessionId>) -> bool {
     let has_waited = open.first().is_none_or(|oldest| oldest.0 > struck) || !holds(Rule::Wait);
-    // 0: the list that is being made strikes it.
+    // 0 means that the list being planned condemns the pack.
     struck != 0 && struck <= ripe && has_waited
 }
 
-/// Seals an object and puts it. If an object of that name says the same, an earlier try of this attempt put it. Returns its length.
+/// Seals and uploads an object, and returns its length. An existing object with the same plaintext comes from an earlier try of this attempt.
 async fn put(vault: &Vault, kind: ObjectKind, writer: Writer, seq: u32, name: &str, plain: &[u8]) -> Result<u64> {
     let sealed = seal_object(&vault.keyring, kind, vault.id, writer, seq, name, plain)?;
     let length = sealed.len() as u64;
@@ -76,14 +75,13 @@ async fn put(vault: &Vault, kind: ObjectKind, writer: Writer, seq: u32, name: &s
     }
 }
 
-/// Reads such an object.
 async fn read(vault: &Vault, kind: ObjectKind, name: &str) -> Result<(ObjectHeader, Vec<u8>)> {
     let open = |bytes: &Bytes| open_object(&vault.keyring, kind, vault.id, name, bytes);
     let read = vault.read_small(name, SMALL_OBJECT_MAX, open).await;
     read.doing(|| format!("read {name}"))
 }
 
-/// Refuses bytes behind the end of an object.
+/// Refuses trailing bytes.
 fn finished(rest: &[u8], what: &'static str) -> Result<(), FormatError> {
     match rest.is_empty() {
         true => Ok(()),

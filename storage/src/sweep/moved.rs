@@ -1,10 +1,10 @@
-//! Objects in `moved/`: where the needed pieces of a gone pack are.
+//! Objects in `moved/`: the new locations of the live pieces of a gone pack.
 //!
 //! ```text
 //! moved    version u32 (1) · new packs u32 × { writer 3 × u64 · seq u32 }
 //!          · places u32 × { old frame u32 · old place u32 · new pack u32, its number above · frame offset u32 · frame length u32 · place u32 }
 //! ```
-//! Packs and old places ascend, so such an object has only one form. Its name is that of the old pack.
+//! Packs and old places ascend, so such an object has only one encoding. It is named after the old pack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ use crate::vault::{Vault, names};
 
 const VERSION: u32 = 1;
 const WHAT: &str = "object in moved/";
-/// Bytes of a new pack's name, and of a place.
+/// Encoded sizes of a pack row and a place row.
 const PACK: u64 = 28;
 const PLACE: u64 = 24;
 
-/// Where the needed pieces of a gone pack are.
+/// Maps the live pieces of a gone pack to their new locations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moved {
     /// The gone pack.
@@ -32,16 +32,13 @@ pub struct Moved {
 }
 
 impl Moved {
-    /// One without places.
+    /// Creates an empty map for a gone pack.
     pub fn new(pack: PackId) -> Self {
         let places = BTreeMap::new();
         Self { pack, places }
     }
 
-    /// Notes where a piece is now.
-    ///
-    /// # Panics
-    /// When the old place is in another pack, or the new one in the same.
+    /// Records a piece's new location. Panics unless `old` is in this pack and `new` in another.
     pub fn insert(&mut self, old: Location, new: Location) {
         assert!(
             old.pack == self.pack && new.pack != self.pack,
@@ -50,23 +47,23 @@ impl Moved {
         self.places.insert((old.frame_offset, old.place), new);
     }
 
-    /// Where the piece is that was at `old`.
+    /// The new location of the piece that was at `old`.
     pub fn get(&self, old: Location) -> Option<Location> {
         let place = self.places.get(&(old.frame_offset, old.place));
         place.copied().filter(|_| old.pack == self.pack)
     }
 
-    /// Whether it leads on from every place from which another one does.
+    /// Whether this maps every old location that `other` maps.
     pub fn covers(&self, other: &Self) -> bool {
         self.pack == other.pack && other.places.keys().all(|old| self.places.contains_key(old))
     }
 
-    /// New places, in the order of the old ones.
+    /// The new locations, in the order of the old ones.
     pub fn places(&self) -> impl ExactSizeIterator<Item = Location> {
         self.places.values().copied()
     }
 
-    /// Its bytes.
+    /// Encodes the map in its canonical form.
     pub fn encode(&self) -> Vec<u8> {
         let packs: BTreeSet<PackId> = self.places().map(|new| new.pack).collect();
         let mut bytes = VERSION.to_le_bytes().to_vec();
@@ -87,10 +84,7 @@ impl Moved {
         bytes
     }
 
-    /// Reads the object of that pack.
-    ///
-    /// # Errors
-    /// [`FormatError::Unsupported`] for another version; else what is wrong with it.
+    /// Decodes the object of `pack`, and refuses non-canonical encodings.
     pub fn decode(pack: PackId, bytes: &[u8]) -> Result<Self, FormatError> {
         let mut rest = bytes;
         let rest = &mut rest;
@@ -117,7 +111,7 @@ impl Moved {
             };
             moved.places.insert(old, new);
         }
-        // One that leads back would send readers in a circle. What is written twice or out of order encodes to other bytes.
+        // A location in the old pack would make readers loop. Duplicate or unsorted rows re-encode to other bytes.
         match moved.places().all(|new| new.pack != pack) && moved.encode() == bytes {
             true => Ok(moved),
             false => Err(FormatError::Malformed(WHAT, "packs or places are out of order")),
@@ -125,19 +119,13 @@ impl Moved {
     }
 }
 
-/// Puts the object of a gone pack. Returns the bytes put.
-///
-/// # Errors
-/// Those of the store; a collision, if there is one that says something else.
+/// Uploads the object of a gone pack, and returns the bytes written. Fails with a collision if one with other contents exists.
 pub async fn put_moved(vault: &Vault, writer: Writer, moved: &Moved) -> Result<u64> {
     let name = names::moved(moved.pack);
     put(vault, ObjectKind::Moved, writer, moved.pack.seq, &name, &moved.encode()).await
 }
 
-/// Reads the object of a gone pack.
-///
-/// # Errors
-/// Those of the store: not found if nothing of the pack was moved. Damage.
+/// Reads the object of a gone pack. Fails with "not found" if nothing was moved out of the pack.
 pub async fn read_moved(vault: &Vault, pack: PackId) -> Result<Moved> {
     let name = names::moved(pack);
     let (_, bytes) = read(vault, ObjectKind::Moved, &name).await?;

@@ -1,4 +1,4 @@
-//! Follows objects of `moved/` from where a hint leads to where the piece is now.
+//! Resolves hints through the objects in `moved/` to the pieces' current locations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,21 +12,21 @@ use crate::error::{Doing, FormatError, Result};
 use crate::ids::{Location, PackId};
 use crate::vault::{Cache, Vault, names};
 
-/// Places kept, about 60 B each.
+/// Cached locations, about 60 B each.
 const PLACES_KEPT: usize = 1 << 18;
 /// Objects that are read at the same time.
 const READS: usize = 16;
 
-/// Where pieces of gone packs are.
+/// Resolves and caches the current locations of pieces from gone packs.
 pub struct MovedPlaces {
     vault: Arc<Vault>,
-    /// Packs of which something was moved, once somebody has listed them.
+    /// The packs that have an object in `moved/`, listed lazily.
     packs: OnceCell<BTreeSet<PackId>>,
     kept: Cache<PackId, Arc<Moved>>,
 }
 
 impl MovedPlaces {
-    /// For a vault. `known` are the packs that have an object in `moved/`. If the caller does not know, they are listed when they are first needed.
+    /// Creates a resolver. `known` are the packs that have an object in `moved/`. With `None`, they are listed on first use.
     pub fn new(vault: Arc<Vault>, known: Option<BTreeSet<PackId>>) -> Self {
         Self {
             vault,
@@ -40,14 +40,14 @@ impl MovedPlaces {
         self.packs.get_or_try_init(list).await
     }
 
-    /// Finds out which packs have something that was moved, if nobody has done so. Without that, pieces are looked for first where they were.
+    /// Lists `moved/` unless that was done. Without the listing, readers try each piece's old location first.
     pub async fn list(&self) {
         if let Err(error) = self.packs().await {
             tracing::warn!(%error, "cannot list moved packs; looking for everything where it was");
         }
     }
 
-    /// Whether something of a pack is known to have been moved. This asks nobody.
+    /// Whether the pack is known to have moved pieces. Sends no request.
     pub fn has_moved(&self, pack: PackId) -> bool {
         self.packs.get().is_some_and(|packs| packs.contains(&pack))
     }
@@ -57,39 +57,29 @@ impl MovedPlaces {
         let read = || async { read_moved(&self.vault, pack).await.map(Arc::new) };
         match self.kept.get(pack, |moved| moved.places().len(), read).await {
             Ok(moved) => Ok(Some(moved)),
-            // If a store that does not answer may have it, this is an error.
+            // If an unreachable store may have the object, the error is not "missing", and is returned.
             Err(error) if error.is_missing() => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// The next place of a piece whose pack the caller misses. None: nothing leads on.
-    ///
-    /// This asks for the pack's object even if there was none when they were listed, because a cycle may have ended meanwhile.
-    ///
-    /// # Errors
-    /// Those of the store; damage.
+    /// The next location of a piece whose pack is missing, or `None` if the piece was not moved.
+    /// Reads the pack's object even if the listing lacked it, because a garbage collection run may have ended since.
     pub async fn next(&self, missed: Location) -> Result<Option<Location>> {
         let moved = self.moved(missed.pack).await?;
         Ok(moved.and_then(|moved| moved.get(missed)))
     }
 
-    /// Where a piece is now: at `at`, if it was not moved.
-    ///
-    /// # Errors
-    /// Those of the store; damage.
+    /// The current location of a piece: `at` itself, if it was not moved.
     pub async fn resolve(&self, at: Location) -> Result<Location> {
         self.follow(at).await.map(|(at, _)| at)
     }
 
-    /// Where pieces are now, in their order. If an object is damaged, or only a store that is away may have it, the pieces of its pack stay where they were. Whoever
-    /// looks there misses them.
-    ///
-    /// # Errors
-    /// Those of the store.
+    /// The current locations of pieces, in order. If a `moved/` object is damaged or possibly in an unreachable store, its pieces keep their old
+    /// locations. Reads there will then miss them.
     pub async fn resolve_all(&self, places: &[Location]) -> Result<Vec<Location>> {
         match self.fetch(places).await {
-            // It is met again below.
+            // The loop below handles the same error for its pack.
             Err(error) if error.is_lost() || error.is_unseen() => {}
             fetched => fetched?,
         }
@@ -113,12 +103,8 @@ impl MovedPlaces {
         Ok(resolved)
     }
 
-    /// Where pieces of a pack are that the caller misses, in their order. None: nothing of it was moved.
-    ///
-    /// This asks for the pack's object even if there was none when they were listed, because a cycle may have ended meanwhile.
-    ///
-    /// # Errors
-    /// Those of the store; damage.
+    /// The current locations of pieces whose pack is missing, in order. `None` if nothing was moved out of the pack.
+    /// Reads the pack's object even if the listing lacked it, because a garbage collection run may have ended since.
     pub async fn resolve_missed(&self, pack: PackId, places: &[Location]) -> Result<Option<Vec<Location>>> {
         let Some(moved) = self.moved(pack).await? else {
             return Ok(None);
@@ -133,7 +119,7 @@ impl MovedPlaces {
         Ok(Some(resolved))
     }
 
-    /// Reads the objects to which these places lead first, many at the same time.
+    /// Concurrently prefetches the `moved/` objects for the first hop of these locations.
     pub(super) async fn fetch(&self, places: &[Location]) -> Result<()> {
         let packs = self.packs().await?;
         if packs.is_empty() {
@@ -150,7 +136,7 @@ impl MovedPlaces {
         Ok(())
     }
 
-    /// Where a piece is now, and the packs whose objects lead there.
+    /// Returns a piece's current location, and the packs whose `moved/` objects lead there.
     pub(super) async fn follow(&self, mut at: Location) -> Result<(Location, Vec<PackId>)> {
         let packs = self.packs().await?;
         let mut passed = Vec::new();
@@ -158,7 +144,7 @@ impl MovedPlaces {
             && let Some(next) = self.next(at).await?
         {
             passed.push(at.pack);
-            // No piece ever returns to a pack that goes, so this ends.
+            // No piece ever moves back into a gone pack, so a valid chain has no loop.
             if passed.contains(&next.pack) {
                 return Err(FormatError::Malformed("object in moved/", "leads in a circle").into());
             }

@@ -1,4 +1,4 @@
-//! Reads which objects a vault has, at the beginning of a cycle.
+//! Lists a vault's objects at the start of a garbage collection run.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::index::rebuild::PackList;
 use crate::vault::claim::{ListedClaim, list_claims};
 use crate::vault::{Vault, names};
 
-/// What a vault has. Each is sorted.
+/// The listing of a vault. Each collection is sorted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
     /// Packs with their lengths.
@@ -24,22 +24,18 @@ pub struct Names {
     pub moved: BTreeSet<PackId>,
     /// Index segments.
     pub segments: Vec<PackId>,
-    /// Lists of packs, also those of which only some parts are there.
+    /// Pack lists, including those of which only some parts exist.
     pub lists: Vec<ListId>,
     /// Claims, the one with the highest rank first.
     pub claims: Vec<ListedClaim>,
 }
 
-/// Reads the names of a vault's objects.
+/// Lists a vault's objects.
 ///
-/// ◆ Call this after Begin. Then it shows all packs of sessions that had ended by then, but for those that a late put brings.
+/// ◆ Call this after Begin. Then it shows all packs of sessions that had ended by then, except delayed uploads.
 ///
-/// If there are several stores, packs, segments and manifests are those of all stores that answer. Everything else is in the main one.
-///
-/// It lists packs last, because a manifest, a segment and an object of `moved/` come after the packs that they name. So nobody takes these for missing.
-///
-/// # Errors
-/// Those of the store.
+/// Packs, segments and manifests are listed in all reachable stores, and everything else in the main store. Packs are listed last, because
+/// manifests, segments and `moved/` objects are written after the packs that they name. So those packs never appear to be missing.
 pub async fn read_names(vault: &Vault) -> Result<Names> {
     let main = vault.main_store();
     let claims = list_claims(main).await?.listed;
@@ -59,7 +55,7 @@ fn parse_list(name: &str) -> Option<ListId> {
     names::parse_list(name).or_else(part)
 }
 
-/// Lists a folder in all stores that answer.
+/// Lists a directory in all reachable stores.
 async fn list_all<T: Ord + Send>(vault: &Vault, folder: &str, parse: fn(&str) -> Option<T>) -> Result<Vec<T>> {
     let mut found = BTreeSet::new();
     vault
@@ -68,7 +64,7 @@ async fn list_all<T: Ord + Send>(vault: &Vault, folder: &str, parse: fn(&str) ->
     Ok(found.into_iter().collect())
 }
 
-/// Lists a folder. Names of other shapes are passed over, as they belong to nobody.
+/// Lists a directory, and skips names that do not parse.
 pub(super) async fn list<T: Ord>(backend: &dyn Backend, folder: &str, parse: fn(&str) -> Option<T>) -> Result<Vec<T>> {
     let mut found = BTreeSet::new();
     let mut listing = backend.list(folder);

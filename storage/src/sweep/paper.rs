@@ -1,9 +1,9 @@
-//! Papers: what one part of a cycle found out for the next ones, as they may run on several workers.
+//! Step results ("papers"): the data that the jobs of a garbage collection run pass on, since they may run on several workers.
 //!
 //! ```text
 //! paper    version u32 (1) · kind u8 · what follows
-//! 0 head   other pieces u32. It is piece 0, and is put last: whoever finds it finds all
-//! 1 packs  a list of packs with their lengths, as owners of slots hand it on
+//! 0 head   other pieces u32. It is piece 0, and is written last, so its presence proves that all pieces exist
+//! 1 packs  a list of packs with their lengths, encoded as slot owners exchange it
 //! 2 needs  forgotten u64 · packs u32 × { writer 3 × u64 · seq u32 · frames u32 × { offset u32 · length u32 · kind u8
 //!          · places u32 × { first u32 · count u32 } } }
 //!          Places are grains of data, or bytes of leaves and nodes
@@ -30,11 +30,11 @@ use crate::vault::{Vault, names};
 
 const VERSION: u32 = 1;
 const WHAT: &str = "paper of a cycle";
-/// Bytes of a paper before another one begins.
+/// Target size of one step result, bytes.
 pub const PAPER_TARGET: usize = 8 << 20;
-/// Packs of one paper [`Paper::Kept`].
+/// Maximum packs in one [`Paper::Kept`].
 pub const KEPT_MAX: usize = 1 << 18;
-/// Papers that are read at the same time.
+/// Step results that are read concurrently.
 const READS: usize = 4;
 
 /// Places in a frame, as ranges that ascend and do not touch: grains of data, or bytes of leaves and nodes.
@@ -42,12 +42,12 @@ const READS: usize = 4;
 pub struct Places(Vec<(u32, u32)>);
 
 impl Places {
-    /// Adds the places from `first` up to `end`, without `end`.
+    /// Adds the half-open range `first..end`.
     pub fn add(&mut self, first: u32, end: u32) {
         if first >= end {
             return;
         }
-        // Ranges that overlap the new one or touch it become one with it.
+        // Merge the ranges that overlap or touch the new one.
         let from = self.0.partition_point(|(_, before)| *before < first);
         let to = self.0.partition_point(|(next, _)| *next <= end);
         let met = &self.0[from..to];
@@ -56,13 +56,13 @@ impl Places {
         self.0.splice(from..to, [(first, end)]);
     }
 
-    /// Whether a place is among them.
+    /// Whether a range contains the place.
     pub fn contains(&self, place: u32) -> bool {
         let at = self.0.partition_point(|(_, end)| *end <= place);
         self.0.get(at).is_some_and(|(first, _)| *first <= place)
     }
 
-    /// Whether one of them is not among `others`.
+    /// Whether any of these places is missing from `others`.
     pub fn exceed(&self, others: &Self) -> bool {
         // Ranges do not touch. So one that is covered is within a single range.
         let is_within = |(first, end): &(u32, u32)| {
@@ -72,33 +72,33 @@ impl Places {
         !self.0.iter().all(is_within)
     }
 
-    /// How many there are.
+    /// The total number of places.
     pub fn count(&self) -> u64 {
         self.0.iter().map(|(first, end)| u64::from(end - first)).sum()
     }
 
-    /// Ranges: the first place, and the one behind the last.
+    /// The half-open ranges, ascending.
     pub fn ranges(&self) -> impl Iterator<Item = (u32, u32)> {
         self.0.iter().copied()
     }
 }
 
-/// What points need of a frame.
+/// The live data in a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FrameNeeds {
     /// Its length in the pack, as hints say.
     pub length: u32,
     /// Whether it holds leaves and nodes, not data.
     pub is_recipe: bool,
-    /// Which of its places.
+    /// The marked places.
     pub places: Places,
 }
 
 impl FrameNeeds {
-    /// How many bytes of the pack these places take, as an estimate.
+    /// Estimates the stored bytes of the live pieces.
     ///
-    /// Nobody knows how much a frame holds that was not read. So this takes it for a full one. A frame with less counts as mostly empty, which is right:
-    /// moving its pieces puts them into full frames.
+    /// The plaintext size of an unread frame is unknown, so this assumes a full frame. A short frame then counts as mostly empty.
+    /// That is intended, because moving its pieces puts them into full frames.
     pub fn bytes(&self) -> u64 {
         let full = match self.is_recipe {
             true => RECIPE_FRAME_TARGET as u64,
@@ -108,26 +108,23 @@ impl FrameNeeds {
     }
 }
 
-/// What points need of a pack.
+/// The live data in a pack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PackNeeds {
-    /// The pack.
+    /// The pack that the marks refer to.
     pub pack: PackId,
     /// By the offset of the frame.
     pub frames: BTreeMap<u32, FrameNeeds>,
 }
 
 impl PackNeeds {
-    /// Nothing yet.
+    /// Creates the entry of a pack without marks.
     pub fn new(pack: PackId) -> Self {
         let frames = BTreeMap::new();
         Self { pack, frames }
     }
 
-    /// Adds a piece with its length in places. Returns whether its first place is new.
-    ///
-    /// # Errors
-    /// When an earlier hint says something else of the frame: one of them is damaged.
+    /// Marks a piece of `length` places, and returns whether its first place is new. Fails if an earlier hint disagrees about the frame.
     pub fn add(&mut self, at: Location, is_recipe: bool, length: u32) -> Result<bool, FormatError> {
         let frame = self.frames.entry(at.frame_offset).or_insert_with(|| FrameNeeds {
             length: at.frame_length,
@@ -142,13 +139,13 @@ impl PackNeeds {
         Ok(is_new)
     }
 
-    /// Whether a piece is among them.
+    /// Whether a piece is marked.
     pub fn has(&self, at: Location) -> bool {
         let frame = self.frames.get(&at.frame_offset);
         frame.is_some_and(|frame| frame.places.contains(at.place))
     }
 
-    /// Whether anything of this is not among `others`.
+    /// Whether any of these marks is missing from `others`.
     pub fn exceed(&self, others: &Self) -> bool {
         let is_within = |(offset, frame): (&u32, &FrameNeeds)| {
             let others = others.frames.get(offset);
@@ -157,15 +154,12 @@ impl PackNeeds {
         !self.frames.iter().all(is_within)
     }
 
-    /// How many bytes of the pack this takes, as an estimate ([`FrameNeeds::bytes`]).
+    /// Estimates the stored bytes of the live pieces ([`FrameNeeds::bytes`]).
     pub fn bytes(&self) -> u64 {
         self.frames.values().map(FrameNeeds::bytes).sum()
     }
 
-    /// Adds what another walk found.
-    ///
-    /// # Errors
-    /// When hints of the two disagree on a frame: one of them is damaged.
+    /// Merges the marks of another walk. Fails if their hints disagree about a frame, because one of them is then damaged.
     pub fn merge(&mut self, other: Self) -> Result<(), FormatError> {
         for (offset, needs) in other.frames {
             let Some(frame) = self.frames.get_mut(&offset) else {
@@ -185,16 +179,16 @@ impl PackNeeds {
 
 const DISAGREE: FormatError = FormatError::Malformed("hints into a pack", "they disagree on a frame");
 
-/// A piece of what a part of a cycle found out.
+/// One piece of a job's step result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Paper {
     /// Packs that the store had after Begin.
     Packs(PackList),
-    /// What points need, by pack.
+    /// Marks, by pack.
     Needs {
-        /// 0: what points that count need. Else what only forgotten points needed, and the entry of the log that forgot them.
+        /// 0 for live points. Otherwise the log entry that forgot the only points that needed this data.
         forgotten: u64,
-        /// Ascending.
+        /// The marks, sorted by pack.
         packs: Vec<PackNeeds>,
     },
     /// Pieces of packs that are moved, in the order in which restores of the newest points read them.
@@ -203,12 +197,12 @@ pub enum Paper {
     Kept(BTreeSet<PackId>),
     /// Points that were walked.
     Points(BTreeSet<PointId>),
-    /// What was moved where.
+    /// The new locations of moved pieces.
     Moved(Vec<Moved>),
 }
 
 impl Paper {
-    /// Its bytes.
+    /// Encodes the step result with its version and kind.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = VERSION.to_le_bytes().to_vec();
         match self {
@@ -261,10 +255,7 @@ impl Paper {
         bytes
     }
 
-    /// Reads its bytes.
-    ///
-    /// # Errors
-    /// [`FormatError::Unsupported`] for another version or kind; else what is wrong with it.
+    /// Decodes a step result, and checks its order and bounds.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut rest = bytes;
         let rest = &mut rest;
@@ -407,7 +398,7 @@ fn decode_places(ranges: Vec<(u32, u32)>) -> Result<Places, FormatError> {
     Ok(places)
 }
 
-/// Puts the papers of one attempt.
+/// Uploads the step results of one attempt.
 pub struct PaperWriter<'a> {
     vault: &'a Vault,
     of: ListId,
@@ -417,7 +408,7 @@ pub struct PaperWriter<'a> {
 }
 
 impl<'a> PaperWriter<'a> {
-    /// For an attempt that has put none.
+    /// Creates the writer for an attempt that has uploaded nothing yet.
     pub fn new(vault: &'a Vault, of: ListId) -> Self {
         Self {
             vault,
@@ -434,19 +425,13 @@ impl<'a> PaperWriter<'a> {
         Ok(())
     }
 
-    /// Puts one more.
-    ///
-    /// # Errors
-    /// Those of the store.
+    /// Uploads the next step result.
     pub async fn put(&mut self, paper: &Paper) -> Result<()> {
         self.pieces += 1;
         self.put_piece(self.pieces, &paper.encode()).await
     }
 
-    /// Puts the head. Nobody reads papers without one. Returns the bytes put.
-    ///
-    /// # Errors
-    /// Those of the store.
+    /// Uploads the head, without which readers do not see the step results. Returns the total bytes written.
     pub async fn finish(mut self) -> Result<u64> {
         let mut head = VERSION.to_le_bytes().to_vec();
         head.push(0);
@@ -466,7 +451,7 @@ async fn read_paper(vault: &Vault, of: ListId, piece: u32) -> Result<Paper> {
     Paper::decode(&plain).doing(|| format!("read {}", names::paper(of, piece)))
 }
 
-/// Reads how many papers an attempt put.
+/// Reads the number of an attempt's step results.
 async fn read_head(vault: &Vault, of: ListId) -> Result<u32> {
     let head = read_piece(vault, of, 0).await?;
     let decode = |mut rest: &[u8]| {
@@ -480,10 +465,7 @@ async fn read_head(vault: &Vault, of: ListId) -> Result<u32> {
     decode(&head).doing(|| format!("read {}", names::paper(of, 0)))
 }
 
-/// Reads the papers of an attempt, in the order in which it put them.
-///
-/// # Errors
-/// Those of the store, also if the attempt did not put all of them; damage.
+/// Reads the step results of an attempt in upload order. Fails if the attempt did not upload all of them.
 pub fn read_papers(vault: &Vault, of: ListId) -> BoxStream<'_, Result<Paper>> {
     let head = async move {
         let last = read_head(vault, of).await?;

@@ -1,11 +1,10 @@
-//! Decides which packs a new list strikes, which it lets go, and which are moved first. Pure.
+//! Decides which packs a new list condemns, which it deletes, and which are compacted first. Pure.
 //!
-//! A pack goes in two steps. One list strikes it, so that no index sends new backups there. A later list lets it go, if all of this is true:
-//! 1. ◆ No session is open that began before the strike ([`may_go`]).
-//! 2. ◆ The marks of this cycle need nothing in it, or all of that was moved.
+//! Deleting a pack takes two steps. One list condemns it, so that no index points new backups to it. A later list deletes it, if both are true:
+//! 1. ◆ No session is open that began before the condemnation ([`may_go`]).
+//! 2. ◆ This run marked nothing in it, or all marked pieces were moved.
 //!
-//! Everything else here is about space and money. What is needed of a struck pack has to be copied. So lists strike no more of these than the next cycle
-//! can move.
+//! The other rules only save space and money. Live data in a condemned pack must be copied, so a list condemns no more than the next run can move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
@@ -20,59 +19,58 @@ use crate::error::{Doing, FormatError, Result};
 use crate::ids::{ClusterId, ListId, PackId};
 use crate::vault::{Vault, names};
 
-/// Packs below this length are moved into full ones: restores would need a request for each.
+/// Packs below this length are compacted into full ones, because restores need a request for each pack.
 const SMALL: u64 = 16 << 20;
-/// So many of them at least are struck together, unless what is moved fills a pack. Otherwise each cycle would move the last one again.
+/// Small packs are condemned at least this many at a time, unless the moved data fills a pack. Otherwise each run would move the last one again.
 const SMALL_TOGETHER: usize = 4;
-/// Packs of which less than this is needed, in thousandths, are moved, too. Restores find what they need side by side then. With more, a cycle would
-/// copy much to free little.
+/// Packs with a smaller live share, in thousandths, are compacted, which improves restore locality. A higher value would copy much to free little.
 const NEEDED_MIN: u64 = 700;
 
-/// What a list is made of.
+/// The inputs for planning a pack list.
 pub struct PlanInput<'a> {
-    /// Its name.
+    /// The id of the new list.
     pub id: ListId,
-    /// What the store had after Begin.
+    /// The store's listing, taken after Begin.
     pub names: &'a Names,
-    /// The list before, and the entry of this cluster's log at which it counted, or was taken over.
+    /// The previous list, and the index in this cluster's log at which it took effect, or was taken over.
     pub before: Option<(&'a List, u64)>,
     /// Writing sessions that were open at Begin.
     pub open: &'a BTreeSet<SessionId>,
-    /// The newest strike after which people had their time to stop the deletion.
+    /// The log index of the newest condemnation whose grace period has passed.
     pub ripe: u64,
-    /// Whether all that points need of a pack was moved.
+    /// Whether all live data of a pack was moved.
     pub moved: &'a dyn Fn(PackId) -> bool,
-    /// Bytes that the next cycle can move.
+    /// Bytes that the next run can move.
     pub moves_max: u64,
-    /// Whether a pack is too young to be struck.
+    /// Whether a pack is too young to be condemned.
     pub young: &'a dyn Fn(PackId) -> bool,
     /// Whether there is known damage in a pack.
     pub damaged: &'a dyn Fn(PackId) -> bool,
 }
 
-/// Packs that were struck together.
+/// Totals of the packs that were condemned together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StruckNumbers {
-    /// The entry by which the strike counted. 0: this list strikes them.
+    /// The log index of the condemnation. 0: this list condemns them.
     pub at: u64,
-    /// How many packs.
+    /// Number of packs.
     pub packs: u64,
     /// Their length in the store.
     pub bytes: u64,
 }
 
-/// What a list says, in numbers.
+/// The totals of a pack list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListNumbers {
     /// Bytes of all packs but the gone ones.
     pub stored: u64,
-    /// How many of them points need, as an estimate. Packs of sessions that run count whole.
+    /// Estimated live bytes among them. Packs of open sessions count in full.
     pub needed: u64,
-    /// Struck packs, the oldest strike first.
+    /// Condemned packs, the oldest condemnation first.
     pub struck: Vec<StruckNumbers>,
-    /// Bytes of packs that go.
+    /// Bytes of the packs that this list deletes.
     pub gone: u64,
-    /// The oldest entry whose forgotten points have data of their own that stay for now. 0: there are none.
+    /// The oldest log entry whose forgotten points still have data of their own in the store. 0: there is none.
     pub forgotten: u64,
 }
 
@@ -81,18 +79,15 @@ pub struct ListNumbers {
 pub struct Planned {
     list: List,
     said: ListNumbers,
-    /// Packs that points need, and that were not there when the names were read.
+    /// Live packs that the store's listing lacked.
     absent: BTreeSet<PackId>,
 }
 
 impl Planned {
-    /// Makes sure that the store has every pack that points need, and returns the list.
+    /// Checks that the store has every live pack, and returns the list.
     ///
-    /// ◆ A late put may have brought a pack after the names were read. If it is not there now either, it is lost. Then nothing may be deleted, because
-    /// another pack may have the only copy left.
-    ///
-    /// # Errors
-    /// The first pack that is missing; those of the store.
+    /// ◆ A delayed upload may have added a pack after the listing. If the pack is still missing, it is lost, and this fails. Then nothing may be
+    /// deleted, because another pack may have the only remaining copy.
     pub async fn checked(self, vault: &Vault) -> Result<(List, ListNumbers)> {
         for pack in self.absent {
             let length = vault.backend.length(&names::pack(pack)).await;
@@ -102,52 +97,48 @@ impl Planned {
     }
 }
 
-/// What points need of a pack.
+/// The marks of a pack over all layers.
 #[derive(Debug, Default)]
 struct Found {
     needed: Option<PackNeeds>,
-    /// The oldest entry that forgot points which alone needed something of it.
+    /// The oldest log entry whose forgotten points had data in the pack that no live point needs.
     forgotten: Option<u64>,
 }
 
-/// What becomes of a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Its session had not ended, so the list says nothing.
+    /// Its session had not ended, so the list omits it.
     Open,
     Good,
-    /// At that entry, or by this list.
+    /// Condemned at that log index, or by this list if 0.
     Struck(u64),
     Gone,
 }
 
-/// Why a pack is struck although points need some of it. What comes first here is struck first.
+/// Why a pack with live data is condemned, in order of priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
-    /// Moving what is whole ends the damage.
+    /// Moving the intact pieces out lets the damaged pack be deleted.
     Damaged,
     Forgotten,
     PartlyNeeded,
     Small,
 }
 
-/// A pack that could be struck.
+/// A pack with live data that could be condemned.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     reason: Reason,
-    /// How much of it is needed, in thousandths.
+    /// Its live share, in thousandths.
     share: u64,
-    /// Its place among the names.
+    /// Its index in the listing.
     number: usize,
     needed: u64,
 }
 
-/// Plans a list. `needs` are the marks of this cycle, by pack and layer.
+/// Plans a list from this run's marks, sorted by pack and layer. The caller still fills [`List::moves`] and [`List::points`].
 ///
-/// The caller still fills [`List::moves`] and [`List::points`].
-///
-/// # Errors
-/// Those of `needs`. Also if points need something in a pack that an earlier list let go: then the marks are wrong, or data are lost.
+/// Fails if points need a pack that an earlier list deleted. Then the marks are wrong, or data is lost.
 pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64, PackNeeds)>>) -> Result<Planned> {
     let mut list = List::new(input.id);
     list.open.clone_from(input.open);
@@ -155,7 +146,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
     let (mut said, mut absent) = (ListNumbers::default(), BTreeSet::new());
     let mut forgotten = forgotten_before(input);
     let (mut fates, mut candidates) = (Vec::with_capacity(input.names.packs.len()), Vec::new());
-    // What is needed of packs that wait has to be moved, too.
+    // The live data of packs that are already condemned counts against the move budget, too.
     let mut left = input.moves_max;
     let mut needs = needs.peekable();
     let mut next = next_pack(&mut needs)?;
@@ -188,7 +179,7 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
                 let reason = match () {
                     () if (input.damaged)(pack) => Some(Reason::Damaged),
                     () if forgotten.contains_key(&pack) => Some(Reason::Forgotten),
-                    // However empty it is, it waits for others: it wastes little, and its frames may hold less than full ones.
+                    // Even a nearly empty small pack waits for others. It wastes little, and short frames skew its estimate.
                     () if length < SMALL => Some(Reason::Small),
                     () if share < NEEDED_MIN => Some(Reason::PartlyNeeded),
                     () => None,
@@ -241,18 +232,15 @@ pub fn plan_list(input: &PlanInput<'_>, needs: impl Iterator<Item = Result<(u64,
         }
     }
     said.struck = struck.into_values().collect();
-    // The newest strike has the number 0, and comes last.
+    // The newest condemnation has the number 0, and sorts last.
     said.struck.sort_by_key(|struck| struck.at.wrapping_sub(1));
     said.forgotten = list.oldest_forgotten().unwrap_or(0);
     Ok(Planned { list, said, absent })
 }
 
-/// Chooses which struck packs this cycle empties: the emptiest first, as each of them frees more than it takes. `needs` are the marks of this cycle.
+/// Chooses the condemned packs that this run empties, the emptiest first, since they free the most per byte copied. `needs` are this run's marks.
 ///
-/// `before` is the list before, and `counted` the entry of this cluster's log at which it counted, or was taken over.
-///
-/// # Errors
-/// Those of `needs`.
+/// `before` is the previous list, and `counted` the index in this cluster's log at which it took effect, or was taken over.
 pub fn plan_moves(
     id: ListId,
     before: &List,
@@ -301,7 +289,7 @@ fn former(input: &PlanInput<'_>) -> BTreeSet<ClusterId> {
     former
 }
 
-/// Packs that have data which only forgotten points needed, as the list before says: their manifests may be deleted by now.
+/// Packs with data that only forgotten points needed. They come from the previous list, because the manifests may be deleted by now.
 fn forgotten_before(input: &PlanInput<'_>) -> BTreeMap<PackId, u64> {
     let mut forgotten = BTreeMap::new();
     if let Some((before, _)) = input.before {
@@ -313,7 +301,7 @@ fn forgotten_before(input: &PlanInput<'_>) -> BTreeMap<PackId, u64> {
     forgotten
 }
 
-/// Takes what all layers say of the next pack.
+/// Combines the marks of all layers for the next pack.
 fn next_pack<I>(needs: &mut Peekable<I>) -> Result<Option<(PackId, Found)>>
 where
     I: Iterator<Item = Result<(u64, PackNeeds)>>,
@@ -326,7 +314,7 @@ where
     while let Some(next) = needs.next_if(|next| is_next(next, &of)) {
         let (layer, needs) = next?;
         let (_, found) = of.get_or_insert_with(|| (needs.pack, Found::default()));
-        // The layer of what is needed comes first, and then the oldest entry.
+        // The live layer comes first, and then the oldest log entry.
         let is_alone = || found.needed.as_ref().is_none_or(|needed| needs.exceed(needed));
         if layer == NEEDED {
             found.needed = Some(needs);
@@ -337,24 +325,24 @@ where
     Ok(of)
 }
 
-/// Whether the store should have a pack that the names lack.
+/// Whether a pack that the listing lacks should be in the store.
 fn is_missed(input: &PlanInput<'_>, list: &List, pack: PackId, found: &Found) -> bool {
     found.needed.is_some() && list.had_ended(pack.writer) && !(input.damaged)(pack) && are_marks_new()
 }
 
-/// Without one of these rules, marks lead to packs that went. Tests have to see what is lost then, and not that it is noticed.
+/// False if a test disables one of these rules, so that marks refer to deleted packs. The test must then see data loss, not a failed check.
 fn are_marks_new() -> bool {
     holds(Rule::Follow) && holds(Rule::Still)
 }
 
-/// What becomes of a pack, before packs are struck of which something is needed.
+/// Decides a pack's status, before `choose` condemns packs with live data.
 fn fate(input: &PlanInput<'_>, list: &List, pack: PackId, needed: Option<u64>) -> Result<Fate> {
     if !list.had_ended(pack.writer) {
         return Ok(Fate::Open);
     }
     if let Some((before, counted)) = input.before {
         if before.standing(pack) == Standing::Gone {
-            // ◆ It is deleted at any moment, so nothing can save what is needed of it.
+            // ◆ The pack may be deleted at any moment, so its live data can no longer be saved.
             if needed.is_some() && !(input.damaged)(pack) && are_marks_new() {
                 let why = FormatError::Malformed("list of packs", "points need a pack that it let go");
                 return Err(why).doing(|| format!("plan what becomes of pack {pack}"));
@@ -375,11 +363,11 @@ fn fate(input: &PlanInput<'_>, list: &List, pack: PackId, needed: Option<u64>) -
     })
 }
 
-/// Chooses packs to strike of which something is needed, as long as `left` bytes can be moved. Answers with their places among the names.
+/// Chooses packs with live data to condemn, until the move budget `left` is used up. Returns their indexes in the listing.
 fn choose(mut candidates: Vec<Candidate>, mut left: u64) -> Vec<usize> {
     candidates.sort_unstable();
     let first_small = candidates.partition_point(|candidate| candidate.reason < Reason::Small);
-    // Those of neighbours in time go together.
+    // Take small packs in the order of writing, so that neighbours are compacted together.
     candidates[first_small..].sort_unstable_by_key(|candidate| candidate.number);
     let (mut chosen, mut moved) = (Vec::new(), 0);
     for candidate in &candidates {

@@ -1,4 +1,4 @@
-//! A file without a name, for what does not fit into memory. It is gone when this process ends, however that ends.
+//! An unlinked temporary file for marks that do not fit into memory. It disappears when the process ends, even in a crash.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read};
@@ -11,9 +11,8 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use crate::vault::VaultError;
 
-/// Bytes of a section that are read at once: there may be hundreds of sections.
+/// The read buffer per section. It is small, because there may be hundreds of sections.
 const READ: usize = 64 << 10;
-/// Bytes that are written at once.
 const WRITE: usize = 1 << 20;
 
 #[derive(Debug)]
@@ -24,7 +23,7 @@ pub(super) struct Spill {
 }
 
 impl Spill {
-    /// Makes one in a folder, and the folder if need be.
+    /// Creates the file, and its directory if needed.
     pub(super) fn create(folder: &Path) -> Result<Self, VaultError> {
         let create = || -> io::Result<File> {
             fs::create_dir_all(folder)?;
@@ -40,7 +39,7 @@ impl Spill {
         })
     }
 
-    /// Writes a section of these pieces behind the others.
+    /// Appends the pieces as one section, and returns its byte range.
     pub(super) fn append(&mut self, pieces: impl Iterator<Item = Vec<u8>>) -> Result<Range<u64>, VaultError> {
         let start = self.end;
         let mut buffer = Vec::new();
@@ -62,7 +61,6 @@ impl Spill {
         Ok(())
     }
 
-    /// Reads a section from its start.
     pub(super) fn read(&self, section: Range<u64>) -> Section<'_> {
         let left = section.end - section.start;
         let places = Places {
@@ -76,14 +74,14 @@ impl Spill {
     }
 }
 
-/// ◆ Never that something is missing. This would mean that the vault lacks it, and whoever may pass over such a thing would go on without the marks.
+/// ◆ Never returns `Kind::Missing`. That kind means a missing vault object, and callers that skip those would continue without the marks.
 fn trouble(folder: &Path, error: io::Error) -> VaultError {
     let kind = Kind::of_system(&error).filter(|kind| *kind != Kind::Missing);
     let kind = kind.unwrap_or(Kind::Retry);
     VaultError::Temporary(folder.display().to_string(), kind, error)
 }
 
-/// A file that several read at the same time, each from a place of its own.
+/// A reader with its own offset, so that several can share one file.
 struct Places<'a> {
     file: &'a File,
     at: u64,
@@ -97,14 +95,14 @@ impl Read for Places<'_> {
     }
 }
 
-/// What is left of a section.
+/// The unread rest of a section.
 pub(super) struct Section<'a> {
     folder: &'a Path,
     bytes: BufReader<io::Take<Places<'a>>>,
 }
 
 impl Section<'_> {
-    /// Takes so many bytes. None: the section is at its end.
+    /// Reads exactly `length` bytes. `None` at the end of the section.
     pub(super) fn take(&mut self, length: usize) -> Result<Option<Vec<u8>>, VaultError> {
         if self.bytes.buffer().is_empty() && self.bytes.get_ref().limit() == 0 {
             return Ok(None);

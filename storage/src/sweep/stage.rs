@@ -1,4 +1,4 @@
-//! A small vault for tests. The real writers store points in it, and a cycle can free space.
+//! A small test vault. The real writers store points in it, and garbage collection can run on it.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -27,9 +27,8 @@ use crate::vault::{PackWriter, ParentNodes, Vault, VaultReader, names as object_
 /// The cluster of all sessions.
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
 
-/// A vault with its index.
 pub(crate) struct Stage {
-    /// The objects, behind the counters.
+    /// Direct access to the objects, which bypasses the counters.
     pub(crate) store: Memory,
     pub(crate) counters: Arc<Counters>,
     pub(crate) vault: Arc<Vault>,
@@ -211,13 +210,13 @@ impl Stage {
         Marker::new(Arc::clone(&self.vault), index, moves, options)
     }
 
-    /// Lets the index go by a list.
+    /// Sets the index's pack list.
     pub(crate) fn go_by(&self, list: &List, number: u64) {
         let list = Arc::new(list.clone());
         self.index.go_by(Some(Arc::new(ByList { number, list })));
     }
 
-    /// Moves what is marked out of packs, as a session of a cycle.
+    /// Moves the marked pieces out of `packs`, in the given session.
     pub(crate) async fn move_out(&self, session: u64, marked: &Marked, packs: &BTreeSet<PackId>) -> Vec<Moved> {
         let (reader, mut new) = (self.reader(), self.packs(session));
         let mut moved: BTreeMap<PackId, Moved> = packs.iter().map(|pack| (*pack, Moved::new(*pack))).collect();
@@ -255,14 +254,14 @@ impl Stage {
     }
 }
 
-/// A vault that cycles free, with the log's numbers.
+/// A test vault with points, garbage collection runs and simulated log indexes.
 pub(crate) struct History {
     pub(crate) stage: Stage,
-    /// The newest entry.
+    /// The newest log index.
     log: u64,
     /// Points with their disks, the newest last.
     pub(crate) points: Vec<(Manifest, Vec<u8>)>,
-    /// The list that counts, and since which entry.
+    /// The current pack list, and the log index at which it took effect.
     pub(crate) list: Option<(List, u64)>,
 }
 
@@ -281,7 +280,7 @@ impl History {
         self.log
     }
 
-    /// Backs a disk up. It may follow the newest point.
+    /// Backs up a disk, with the newest point as parent if `follows`.
     pub(crate) async fn back_up(&mut self, disk: &[u8], follows: bool) {
         let session = self.next_entry();
         let parent = self.points.last().filter(|_| follows).map(|(point, _)| point);
@@ -289,7 +288,7 @@ impl History {
         self.points.push((point, disk.to_vec()));
     }
 
-    /// Gives a point up.
+    /// Forgets a point, and deletes its manifest.
     pub(crate) async fn forget(&mut self, at: usize) {
         let (point, _) = self.points.remove(at);
         self.stage.store.delete(&point.object_name()).await.unwrap();
@@ -302,7 +301,7 @@ impl History {
         }
     }
 
-    /// Runs a whole cycle, as one worker does it, with nothing beside it.
+    /// Runs all phases of garbage collection as a single worker, without concurrent jobs.
     pub(crate) async fn cycle(&mut self) {
         let (begin, session) = (self.next_entry(), self.next_entry());
         let (stage, open) = (&self.stage, BTreeSet::new());

@@ -2,29 +2,29 @@
 
 use std::time::Duration;
 
-/// What is saved up while nobody takes: a hundredth of the ten seconds over which use is counted. Enough for a timer that fires late on a busy machine.
+/// The credit that an idle bucket builds up: 1 % of the ten-second averaging window. It makes up for timers that fire late on a busy host.
 pub const BURST: Duration = Duration::from_millis(100);
 
-/// So many units a second. Time is counted from any origin, the same for all calls.
+/// A token bucket with a rate in units per second. All calls must count time from the same origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bucket {
-    /// None: as many as anybody wants. 0: none at all.
+    /// `None` is unlimited, and 0 stops.
     rate: Option<u64>,
-    /// When what was taken so far is paid.
+    /// The time at which the debt for all taken units is paid off.
     paid_at: Duration,
 }
 
 /// Why nothing can be taken yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotYet {
-    /// At this time it can, if the rate stays as it is.
+    /// Retry at this time, if the rate stays the same.
     Until(Duration),
-    /// Not before the rate is another.
+    /// The rate is 0. Retry when it changes.
     Stopped,
 }
 
 impl Bucket {
-    /// Nothing was taken from it.
+    /// Creates a bucket without debt.
     pub fn new(rate: Option<u64>) -> Self {
         Self {
             rate,
@@ -37,25 +37,22 @@ impl Bucket {
         self.rate
     }
 
-    /// Changes the rate. Slices that were taken but not paid yet are paid at the new rate. But whatever would take longer than [`BURST`]
-    /// is forgiven: it passed while more was allowed, and would block everything after a far lower limit. The change saves nothing up.
+    /// Changes the rate, and grants no credit. Outstanding debt is paid at the new rate, but any debt beyond [`BURST`] is forgiven.
+    /// That debt arose under a higher limit, and would block all transfers under a far lower one.
     pub fn set(&mut self, rate: Option<u64>, now: Duration) {
         let debt = self.paid_at.saturating_sub(now).as_nanos();
         let debt = match (self.rate, rate) {
             (Some(before), Some(after)) if after > 0 => {
                 (debt.saturating_mul(u128::from(before)) / u128::from(after)).min(BURST.as_nanos())
             }
-            // A stopped bucket has no debt, because whoever opens it wants work to go on.
+            // Stopping or resuming clears the debt, so that work continues as soon as the bucket opens.
             _ => 0,
         };
         self.rate = rate;
         self.paid_at = now.saturating_add(nanos(debt));
     }
 
-    /// Takes so many units, however many: who comes next waits until they are paid.
-    ///
-    /// # Errors
-    /// [`NotYet`], while what was taken before is not paid.
+    /// Takes any number of units on credit, so that the next caller waits until they are paid. Fails while earlier debt is unpaid.
     pub fn take(&mut self, units: u64, now: Duration) -> Result<(), NotYet> {
         let rate = match self.rate {
             None => return Ok(()),

@@ -1,4 +1,4 @@
-//! Limits how many run at the same time. The number may change meanwhile.
+//! Limits the number of concurrent requests. The limit may change while they run.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -9,9 +9,9 @@ use super::Throttle;
 #[derive(Debug)]
 pub(super) struct Concurrency {
     state: Mutex<State>,
-    /// Held by the first of the queue.
+    /// Held by the waiter at the head of the queue.
     turn: tokio::sync::Mutex<()>,
-    /// Wakes the first.
+    /// Wakes the head of the queue.
     changed: Notify,
 }
 
@@ -63,7 +63,7 @@ impl Concurrency {
     }
 }
 
-/// One running request. It counts until it is dropped. If the number is lowered, running requests go on to their end.
+/// One running request, which counts until it is dropped. Lowering the limit does not interrupt running requests.
 #[derive(Debug)]
 pub(super) struct UnderWay(Arc<Throttle>);
 

@@ -1,4 +1,4 @@
-//! A queue in front of a bucket. Whoever came first is served first, and wakes when the rate changes.
+//! A FIFO queue in front of a token bucket. Its head wakes when the rate changes.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,9 +14,9 @@ use super::{SLICE_MAX, SLICE_MIN, SLICES_A_SECOND};
 pub(super) struct Lane {
     origin: Instant,
     bucket: Mutex<Bucket>,
-    /// Held by the first of the queue; tokio's mutex is fair.
+    /// Held by the waiter at the head of the queue. Tokio's mutex is fair.
     turn: tokio::sync::Mutex<()>,
-    /// Wakes the first: nobody else waits for it, so that one permit is enough.
+    /// Wakes the head of the queue. It is the only waiter, so one permit is enough.
     changed: Notify,
     passed: AtomicU64,
 }
@@ -58,7 +58,7 @@ impl Lane {
         self.passed.load(Relaxed)
     }
 
-    /// Counts what passes without a limit.
+    /// Adds units to the traffic counter without limiting them.
     pub(super) fn count(&self, units: u64) {
         self.passed.fetch_add(units, Relaxed);
     }
@@ -73,7 +73,7 @@ impl Lane {
         })
     }
 
-    /// Waits in turn for this number of units. They were cut for the earlier rate. If the rate is much lower now, they are taken in smaller parts.
+    /// Queues for this number of units. If the rate has dropped since the caller cut its slice, takes them in smaller parts.
     pub(super) async fn take(&self, units: u64) {
         if self.is_open() {
             self.count(units);

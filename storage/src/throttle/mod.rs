@@ -1,11 +1,10 @@
-//! Limits for bytes and requests a second, and for requests at a time. They may change while work goes on.
+//! Limits for bandwidth, request rate and concurrent requests. They may change while transfers run.
 //!
-//! A [`Throttle`] is one limit, shared by everybody under it. A [`Pace`] is the way of one job's transfers: the job's own throttle and the
-//! shared ones. Data are cut into slices of at most a fortieth of a second. Each slice is taken from the limit before it is sent, or before
-//! more is received. So use stays close to the limit in any ten seconds, whatever the size of objects. A change counts from the next slice on.
+//! A [`Throttle`] is one limit, shared by all jobs under it. A [`Pace`] is the chain of throttles that one job's transfers pass: its own and the
+//! shared ones. Data is cut into slices of at most a fortieth of a second. Each slice is charged to the limit before it is sent, or before more
+//! is received. So use stays close to the limit in any ten seconds, whatever the size of objects. A change applies from the next slice on.
 //!
-//! Slices of one job wait in their own queue, and only the first of them waits with those of other jobs. So jobs share
-//! a limit equally, however many requests each has.
+//! Each job queues its own slices, and only the first competes with other jobs. So jobs share a limit equally, however many requests each has.
 
 mod bucket;
 mod concurrency;
@@ -26,7 +25,7 @@ pub(crate) use progress::Progress;
 use concurrency::Concurrency;
 use lane::Lane;
 
-/// Which way bytes go.
+/// The direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     /// Into a store, or from a disk.
@@ -35,16 +34,16 @@ pub enum Direction {
     Download,
 }
 
-/// What a throttle lets through. Absent: as much as anybody wants.
+/// The limits of a throttle. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Rates {
-    /// Bytes a second, up; 0 stops.
+    /// Upload bytes per second; 0 stops.
     pub upload: Option<u64>,
-    /// Bytes a second, down; 0 stops.
+    /// Download bytes per second; 0 stops.
     pub download: Option<u64>,
     /// Thousandths of requests a second; 0 stops. Thousandths, because a limit is divided among workers.
     pub requests: Option<u64>,
-    /// Requests at a time; 0 stops.
+    /// Concurrent requests; 0 stops.
     pub concurrency: Option<u32>,
 }
 
@@ -57,7 +56,7 @@ impl Rates {
         concurrency: None,
     };
 
-    /// Whether something is not let through at all.
+    /// Whether any limit is 0.
     pub fn is_stopped(self) -> bool {
         [
             self.upload,
@@ -68,7 +67,7 @@ impl Rates {
         .contains(&Some(0))
     }
 
-    /// The lower of both, one by one.
+    /// The lower limit of both, field by field.
     #[must_use]
     pub fn min(self, other: Self) -> Self {
         fn lower<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
@@ -83,14 +82,14 @@ impl Rates {
     }
 }
 
-/// What passed a throttle so far.
+/// The total traffic through a throttle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Passed {
-    /// Bytes up.
+    /// Bytes uploaded.
     pub upload: u64,
-    /// Bytes down.
+    /// Bytes downloaded.
     pub download: u64,
-    /// Requests.
+    /// Requests started.
     pub requests: u64,
 }
 
@@ -105,7 +104,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// With these rates.
+    /// Creates a throttle with these limits.
     pub fn new(rates: Rates) -> Self {
         Self {
             rates: Mutex::new(rates),
@@ -116,7 +115,7 @@ impl Throttle {
         }
     }
 
-    /// Limits from now on. Whoever waits is woken, and waits on only if the new rates say so.
+    /// Changes the limits, and wakes waiting transfers so that they apply the new rates.
     pub fn set(&self, rates: Rates) {
         let mut before = self.rates.lock().unwrap_or_else(PoisonError::into_inner);
         if *before == rates {
@@ -129,12 +128,12 @@ impl Throttle {
         self.concurrency.set(rates.concurrency);
     }
 
-    /// What it lets through now.
+    /// The current limits.
     pub fn rates(&self) -> Rates {
         *self.rates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What passed so far.
+    /// The total traffic so far.
     pub fn passed(&self) -> Passed {
         Passed {
             upload: self.upload.passed(),
@@ -158,11 +157,10 @@ impl Default for Throttle {
     }
 }
 
-/// Units of a request.
+/// Bucket units per request.
 const REQUEST: u64 = 1000;
-/// Largest slice: a fast limit loses nothing by it, and a change is seen soon.
+/// Largest slice. It costs a high limit no throughput, and lets a rate change apply soon.
 const SLICE_MAX: usize = 256 << 10;
-/// Smallest slice.
 const SLICE_MIN: usize = 4 << 10;
-/// Slices a second at the least, while they are larger than the smallest.
+/// Minimum slices per second, unless slices would fall below `SLICE_MIN`.
 const SLICES_A_SECOND: u64 = 40;

@@ -11,17 +11,17 @@ use super::concurrency::UnderWay;
 use super::progress::Progress;
 use super::{Direction, REQUEST, Rates, SLICE_MAX, Throttle};
 
-/// The throttles of one job. Clones are the same job's.
+/// The throttles of one job. Clones share the job's queues.
 #[derive(Clone, Default)]
 pub struct Pace {
     /// The job's own throttle first, then the shared ones, because data that have passed a shared one are sent at once.
     throttles: Arc<[Arc<Throttle>]>,
-    /// The slice of each direction and the one request that wait with those of other jobs hold this. It contains what
-    /// the job has taken from each throttle but not used yet.
+    /// One queue each for uploads, downloads and requests. Only the lock's holder competes with other jobs.
+    /// The value is the job's unused credit from each throttle.
     turns: Arc<[Mutex<Vec<u64>>; 3]>,
-    /// Of the request that it was taken for.
+    /// The idle clock of the request that this clone belongs to.
     progress: Option<Arc<Progress>>,
-    /// Never looked at: see [`Self::keeping`].
+    /// Only held, never read: see [`Self::keeping`].
     _kept: Option<Arc<dyn Send + Sync>>,
 }
 
@@ -33,7 +33,7 @@ impl fmt::Debug for Pace {
     }
 }
 
-/// A request under way, as far as its number at a time is limited.
+/// Counts a running request against the concurrency limits until it is dropped.
 #[must_use]
 #[derive(Debug)]
 pub struct Permit {
@@ -41,7 +41,7 @@ pub struct Permit {
 }
 
 impl Pace {
-    /// Of a job: its own throttle, and those that it shares with others.
+    /// Chains a job's own throttle with those that it shares with other jobs.
     pub fn new(own: Arc<Throttle>, shared: impl IntoIterator<Item = Arc<Throttle>>) -> Self {
         Self {
             throttles: std::iter::once(own).chain(shared).collect(),
@@ -51,7 +51,7 @@ impl Pace {
         }
     }
 
-    /// Keeps a value as long as anything can pass here. It is dropped with the last clone, when the last transfer has ended.
+    /// Keeps a value alive until the last clone is dropped, when the last transfer has ended.
     #[must_use]
     pub fn keeping(self, kept: Arc<dyn Send + Sync>) -> Self {
         Self {
@@ -60,7 +60,7 @@ impl Pace {
         }
     }
 
-    /// For the request that this task works on: what is waited for does not count to its deadline, whichever task waits.
+    /// A clone for this task's current request. Throttling then does not count towards the request's timeout, whichever task waits.
     pub(crate) fn of_request(&self) -> Self {
         Self {
             progress: Progress::current(),
@@ -68,14 +68,14 @@ impl Pace {
         }
     }
 
-    /// Bytes of the request went out, or came: its store is alive.
+    /// Records that the request sent or received bytes, so its store is responsive.
     pub(crate) fn moved(&self) {
         if let Some(progress) = &self.progress {
             progress.moved();
         }
     }
 
-    /// Whether the job has limits of its own: then it must not hold what other jobs wait for.
+    /// Whether the job has limits of its own. Then it must not hold resources that other jobs wait for.
     pub(crate) fn is_own(&self) -> bool {
         self.throttles.first().is_some_and(|own| own.rates() != Rates::NONE)
     }
@@ -85,7 +85,7 @@ impl Pace {
         self.throttles.first().map(|own| own.passed()).unwrap_or_default()
     }
 
-    /// Whether some throttle lets nothing through now, whatever is waited for.
+    /// Whether any throttle currently has a limit of 0, of any kind.
     pub fn is_stopped(&self) -> bool {
         self.throttles.iter().any(|throttle| throttle.rates().is_stopped())
     }
@@ -170,7 +170,7 @@ impl Pace {
         Permit { _under_way: under_way }
     }
 
-    /// The bytes of these buffers in slices, each when it may pass. Whoever asks for the next slice has sent those before, but for what is on its way.
+    /// Yields the buffers in throttled slices. Each poll counts as progress, because the consumer has sent the earlier slices or has them in flight.
     pub(crate) fn stream(self, buffers: Vec<Bytes>) -> impl Stream<Item = Bytes> + Send {
         let mut buffers = buffers;
         buffers.reverse();

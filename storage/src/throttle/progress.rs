@@ -1,7 +1,7 @@
 //! Measures how long a request has made no progress. After some time the store counts as unreachable.
 //!
-//! Waiting for throttles does not count, because the store is not to blame for that. Another task than the caller's
-//! sends the body of a request. So the clock travels with the task and then with the body.
+//! Waiting for throttles does not count, because the store does not cause it. A separate task sends a request's body.
+//! So the clock is task-local at first, and is then passed on with the body.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,7 +15,7 @@ tokio::task_local! {
 #[derive(Debug)]
 pub(crate) struct Progress {
     clock: Mutex<Clock>,
-    /// Of all tries together, where this is one of them.
+    /// The clock of the whole retry loop, if this clock is for one try.
     around: Option<Arc<Self>>,
 }
 
@@ -23,9 +23,9 @@ pub(crate) struct Progress {
 struct Clock {
     /// When bytes moved last, or the request began.
     since: Instant,
-    /// What does not count of the time since then.
+    /// The time since `since` that does not count as idle.
     left_out: Duration,
-    /// How many wait for throttles now, and since when there is one.
+    /// The number of transfers that wait for throttles, and since when at least one has waited.
     waiting: Option<(usize, Instant)>,
 }
 
@@ -37,7 +37,7 @@ impl Clock {
 }
 
 impl Progress {
-    /// Of a request that begins now, within the one that this task works on, if there is one.
+    /// Starts the clock of a new request, nested in the task's current clock if there is one.
     pub(crate) fn begin() -> Arc<Self> {
         Arc::new(Self {
             clock: Mutex::new(Clock {
@@ -49,7 +49,7 @@ impl Progress {
         })
     }
 
-    /// The one of the request that this task works on.
+    /// The clock of this task's current request.
     pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.try_with(Arc::clone).ok()
     }
@@ -59,7 +59,7 @@ impl Progress {
         CURRENT.scope(self, request).await
     }
 
-    /// Bytes went out, or came. The time that it took them does not count for all tries together either: a slow line is no outage.
+    /// Records that bytes were sent or received. The retry loop's clock also excludes their time, because a slow link is not an outage.
     pub(crate) fn moved(&self) {
         let took = {
             let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +79,7 @@ impl Progress {
         self.clock.lock().unwrap_or_else(PoisonError::into_inner).idle()
     }
 
-    /// Somebody waits for throttles until the guard is dropped.
+    /// Pauses the clock for a throttling wait, until the guard is dropped.
     pub(super) fn wait(self: &Arc<Self>) -> Waiting {
         let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
         clock.waiting = match clock.waiting {

@@ -1,4 +1,4 @@
-//! A cache that fetches each value once, however many ask at the same time.
+//! An LRU cache that fetches each value only once, even for concurrent callers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -9,20 +9,20 @@ use tokio::sync::OnceCell;
 struct Kept<V> {
     cell: Arc<OnceCell<V>>,
     weight: usize,
-    /// When it was asked for last.
+    /// The logical time of the last access.
     turn: u64,
 }
 
 struct State<K, V> {
     kept: HashMap<K, Kept<V>>,
-    /// By when each was asked for last.
+    /// Keys by the time of their last access.
     order: BTreeMap<u64, K>,
     turn: u64,
     weight: usize,
 }
 
 impl<K: Hash + Eq + Copy, V> State<K, V> {
-    /// The cell of a key, which is the newest now.
+    /// Returns the key's cell, and marks it as most recently used.
     fn cell(&mut self, key: K) -> Arc<OnceCell<V>> {
         self.turn += 1;
         let turn = self.turn;
@@ -45,7 +45,7 @@ impl<K: Hash + Eq + Copy, V> State<K, V> {
     }
 }
 
-/// Values by key. Their weights have a bound, and what was not asked for longest goes first.
+/// Evicts the least recently used values when their total weight exceeds the bound.
 pub(crate) struct Cache<K, V> {
     state: Mutex<State<K, V>>,
     weight_max: usize,
@@ -65,13 +65,13 @@ impl<K: Hash + Eq + Copy, V: Clone> Cache<K, V> {
         }
     }
 
-    /// A value that was fetched before.
+    /// Returns a cached value without fetching it or refreshing its age.
     pub(crate) fn peek(&self, key: K) -> Option<V> {
         let state = self.state.lock().expect("no panic while held");
         state.kept.get(&key)?.cell.get().cloned()
     }
 
-    /// Gets a value, fetching it if need be; an error is not kept.
+    /// Returns a value, and fetches it on a miss. Errors are not cached.
     pub(crate) async fn get<E, F>(&self, key: K, weigh: impl Fn(&V) -> usize, fetch: impl FnOnce() -> F) -> Result<V, E>
     where
         F: Future<Output = Result<V, E>>,

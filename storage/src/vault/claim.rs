@@ -1,15 +1,13 @@
 //! Claims: they decide who may write to a vault.
 //!
-//! A claim is an object `cluster/<n>-<cluster>`. The highest `n` ranks first, and then the lowest cluster id. A writer
-//! acknowledges or deletes something only after two steps. It puts what it wrote (a manifest, a list of packs, a
-//! key revision), and then lists the claims. It goes on only if no claim outranks its own. Whoever takes over puts
-//! their claim first, and then lists what exists. So one of the two always sees the other, without clocks or locks.
+//! A claim is an object `cluster/<n>-<cluster>`. The highest `n` ranks first, and then the lowest cluster id. Before a writer acknowledges or
+//! deletes anything, it uploads its object (a manifest, a pack list, a key revision), and then lists the claims. It continues only if no claim
+//! outranks its own. A new owner uploads its claim first, and then lists the vault. So one of the two always sees the other, without clocks or locks.
 //!
-//! **The fence** keeps out programs that know no lists of packs: they would rely on packs that go. It is an object that they take for the
-//! highest possible claim. So they cannot write, and find no number for a claim of their own. This program leaves it out of all ranks.
+//! **The fence** keeps out older programs that do not know pack lists, because they would rely on condemned packs. They read it as the highest
+//! possible claim. So they cannot write, and find no number for a claim of their own. This program excludes the fence from the ranking.
 //!
-//! A claim of another vault does not count. An unfinished `vault create` may have left it. A claim with unreadable text
-//! does count, because doubt must stop a writer.
+//! A claim of another vault is ignored. An unfinished `vault create` may have left it. An unreadable claim counts, because doubt must stop a writer.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -27,26 +25,26 @@ use crate::ids::ClusterId;
 use crate::stored;
 
 const FORMAT_VERSION: u32 = 1;
-/// Names in `cluster/` that are no claims and are reported; of more only the count is.
+/// Maximum number of non-claim objects in `cluster/` that are reported by name. Further ones are only counted.
 const IGNORED_MAX: usize = 16;
 /// The fence, as older programs read it. No other claim has the number, since [`next_number`] refuses it.
 const FENCE: ListedClaim = ListedClaim {
     number: u64::MAX,
     cluster: ClusterId(0),
 };
-/// Who holds the vault, in the words of older programs: `… took the vault over at …`.
+/// The fence's holder text. Older programs insert it into `… took the vault over at …`.
 const FENCE_HOLDER: &str = "a newer version of tresor, which frees space in it,";
-/// How often a listing is repeated when a listed claim is gone at reading.
+/// Maximum number of listings, if listed claims disappear before they are read.
 const LISTINGS_MAX: u32 = 3;
-/// How long to wait between putting a claim and listing again, if the store has no create-only puts. Its listings may be slightly late.
+/// The wait between writing a claim and listing again, on stores without create-only writes. Their listings may lag slightly.
 pub const SETTLING: Duration = Duration::from_secs(2);
 
-/// A claim as its name tells.
+/// A claim as parsed from its object name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ListedClaim {
     /// From 1; `n + 1` fences `n`.
     pub number: u64,
-    /// Who claims.
+    /// The claiming cluster.
     pub cluster: ClusterId,
 }
 
@@ -56,16 +54,16 @@ impl ListedClaim {
         names::claim(self.number, self.cluster)
     }
 
-    /// Greater for the one that outranks.
+    /// The claim with the greatest rank wins.
     fn rank(self) -> (u64, Reverse<ClusterId>) {
         (self.number, Reverse(self.cluster))
     }
 }
 
-/// A claim with what people want to know of its holder.
+/// A claim, with details about its holder for messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
-    /// The vault.
+    /// The claimed vault.
     pub vault: VaultId,
     /// Number and cluster.
     pub listed: ListedClaim,
@@ -77,12 +75,12 @@ pub struct Claim {
     pub program: String,
 }
 
-/// Who claims, for the text of the claim.
+/// The details that a new claim records about its holder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claimant {
-    /// The vault.
+    /// The vault to claim.
     pub vault: VaultId,
-    /// The host.
+    /// The claimant's host.
     pub holder: String,
     /// RFC 3339, UTC.
     pub now: String,
@@ -90,34 +88,34 @@ pub struct Claimant {
     pub program: String,
 }
 
-/// Where one stands among the claims of a vault.
+/// The status of our claim among the claims of a vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     /// Nobody claims the vault.
     Free,
     /// Our claim ranks first.
     Ours,
-    /// Somebody else's does.
+    /// Another claim ranks first.
     Outranked {
         /// The claim that ranks first.
         by: ListedClaim,
     },
-    /// Nobody outranks us, but our claim is not listed: deleted, or not our store.
+    /// No claim outranks ours, but ours is not listed: it was deleted, or this is the wrong store.
     Gone,
 }
 
-/// What `cluster/` lists.
+/// The listing of `cluster/`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Claims {
-    /// The claims, highest rank first, of whatever vault.
+    /// The claims of any vault, highest rank first.
     pub listed: Vec<ListedClaim>,
-    /// Names that are no claims, at most 16.
+    /// Names of objects that are not claims, at most 16.
     pub ignored: Vec<String>,
-    /// How many names are no claims.
+    /// The total number of objects that are not claims.
     pub ignored_count: usize,
 }
 
-/// Decides where `ours` stands among claims that count.
+/// Ranks `ours` against the vault's claims.
 pub fn decide(claims: &[ListedClaim], ours: Option<ListedClaim>) -> Standing {
     let first = claims.iter().copied().max_by_key(|claim| claim.rank());
     match (first, ours) {
@@ -129,7 +127,7 @@ pub fn decide(claims: &[ListedClaim], ours: Option<ListedClaim>) -> Standing {
     }
 }
 
-/// The number of a claim that outranks all of these. Refuses when numbers are used up, which no honest history does.
+/// The number for a claim that outranks all of these. Fails if the numbers are used up, which normal operation cannot cause.
 pub(super) fn next_number(claims: &[ListedClaim]) -> Result<u64, FormatError> {
     let highest = claims.iter().map(|claim| claim.number).max().unwrap_or(0);
     let next = highest.checked_add(1).filter(|next| *next < FENCE.number);
@@ -173,15 +171,12 @@ impl Claim {
     }
 }
 
-/// What others wrote, made fit for a message.
+/// Sanitises untrusted text for a message.
 fn shown(text: &str, max: usize) -> String {
     text.chars().filter(|c| !c.is_control()).take(max).collect()
 }
 
-/// Lists the claims, of whatever vault.
-///
-/// # Errors
-/// Those of the store; [`VaultError::TooMany`].
+/// Lists the claims of any vault. Fails with [`VaultError::TooMany`] above the bound.
 pub async fn list_claims(backend: &dyn Backend) -> Result<Claims> {
     let mut claims = Claims::default();
     let mut listing = backend.list(names::CLUSTER);
@@ -204,21 +199,15 @@ pub async fn list_claims(backend: &dyn Backend) -> Result<Claims> {
     Ok(claims)
 }
 
-/// Stores a claim under its own name. Whether it ranks first is told by the next listing only.
-///
-/// # Errors
-/// Those of the store; [`VaultError::Collision`] when other bytes have the name.
+/// Writes a claim. Only the next listing shows whether it ranks first. Fails with [`VaultError::Collision`] if the name has other contents.
 pub async fn put_claim(backend: &dyn Backend, claim: &Claim) -> Result<()> {
     put_whole(backend, &claim.listed.object_name(), claim.encode(), CLAIM_MAX).await
 }
 
-/// Puts the fence against programs that know no lists of packs. One that is there stays as it is.
+/// Writes the fence against programs that do not know pack lists. An existing fence stays unchanged.
 ///
-/// ◆ Call this before the first list is put, and look at the claims afterwards and before anything is deleted. A taker with an older program puts
-/// its claim, and then looks at the claims. So it sees the fence, or its claim is seen here.
-///
-/// # Errors
-/// Those of the store.
+/// ◆ Call this before the first pack list is written. Check the claims afterwards, and before anything is deleted. An older program that takes
+/// over writes its claim, and then lists the claims. So either it sees the fence, or its claim is seen here.
 pub async fn put_fence(backend: &dyn Backend, vault: VaultId, now: &str, program: &str) -> Result<()> {
     let fence = Claim {
         vault,
@@ -229,7 +218,7 @@ pub async fn put_fence(backend: &dyn Backend, vault: VaultId, now: &str, program
     };
     let name = FENCE.object_name();
     match backend.create(&name, &[fence.encode()]).await {
-        // Only its name and its vault matter. A vault that was deleted at this place took its fence with it.
+        // Only the fence's name and vault matter. Deleting an earlier vault in this store also deleted that vault's fence.
         Ok(()) | Err(BackendError::Exists(..)) => Ok(()),
         Err(error) => Err(error).doing(|| format!("write {name}")),
     }
@@ -240,10 +229,8 @@ pub async fn holder(backend: &dyn Backend, vault: VaultId) -> Result<Option<(Lis
     first_of(backend, vault, None).await
 }
 
-/// Checks that no claim outranks ours: before every acknowledgement and every delete.
-///
-/// # Errors
-/// [`VaultError::TakenOver`] with the new holder, [`VaultError::ClaimGone`], those of the store.
+/// Checks that no claim outranks ours. Call this before every acknowledgement and every delete.
+/// Fails with [`VaultError::TakenOver`], which names the new holder, or with [`VaultError::ClaimGone`].
 pub async fn check_standing(backend: &dyn Backend, vault: VaultId, ours: ListedClaim) -> Result<()> {
     let first = first_of(backend, vault, Some(ours)).await?;
     let counted: Vec<ListedClaim> = first.iter().map(|(listed, _)| *listed).collect();
@@ -257,10 +244,7 @@ pub async fn check_standing(backend: &dyn Backend, vault: VaultId, ours: ListedC
     }
 }
 
-/// Checks that no claim outranks one of ours that is not in this store yet.
-///
-/// # Errors
-/// [`VaultError::TakenOver`] with the holder, those of the store.
+/// Checks that no claim outranks our claim, which this store does not have yet. Otherwise fails with [`VaultError::TakenOver`].
 pub async fn check_below(backend: &dyn Backend, vault: VaultId, ours: ListedClaim) -> Result<()> {
     match holder(backend, vault).await? {
         Some((listed, claim)) if listed.rank() > ours.rank() => {
@@ -271,15 +255,12 @@ pub async fn check_below(backend: &dyn Backend, vault: VaultId, ours: ListedClai
     }
 }
 
-/// Claims a vault, whoever holds it. The caller then lists what exists (`points/`, `catalog/`, `keys/`). In this order, either the caller
-/// sees what the former holder did, or the former holder sees this claim.
+/// Claims a vault, whoever holds it. The caller must then list `points/`, `catalog/` and `keys/`. In this order, either the caller
+/// sees the former holder's writes, or the former holder sees this claim. Fails with [`VaultError::TakenOver`] if a concurrent claim wins.
 ///
-/// The caller drew the cluster id only for this. So it can withdraw the claim even if it got no answer.
+/// `cluster` must be a fresh id. So the caller can withdraw the claim even if the store did not answer.
 ///
-/// `settle` is the time between the put and the listing that decides: [`SETTLING`] on a store without create-only puts, else zero.
-///
-/// # Errors
-/// [`VaultError::TakenOver`] when somebody else took over at the same time and ranks first, those of the store.
+/// `settle` is the wait between the write and the deciding listing: [`SETTLING`] on a store without create-only writes, else zero.
 pub async fn take_over(
     backend: &dyn Backend,
     claimant: &Claimant,
@@ -300,7 +281,7 @@ pub async fn withdraw(backend: &dyn Backend, cluster: ClusterId) -> Result<()> {
     Ok(())
 }
 
-/// Puts a claim above all listed ones, waits, and checks that it ranks first. If it does not, it stays, because it outranks nobody.
+/// Writes a claim above all listed ones, waits, and checks that it ranks first. A losing claim stays, because it fences nobody.
 pub(super) async fn claim_above(
     backend: &dyn Backend,
     claimant: &Claimant,
@@ -325,7 +306,7 @@ pub(super) async fn claim_above(
     Ok(ours)
 }
 
-/// Puts a small object; what a put of the same bytes left behind is as good.
+/// Writes a small object. An existing object with the same bytes counts as success.
 pub(super) async fn put_whole(backend: &dyn Backend, name: &str, bytes: Bytes, max: usize) -> Result<()> {
     match backend.create(name, std::slice::from_ref(&bytes)).await {
         Ok(()) => Ok(()),
@@ -362,7 +343,7 @@ async fn first_of(
                     Ok(claim) => return Ok(Some((listed, Some(claim)))),
                     Err(_) => return Ok(Some((listed, None))),
                 },
-                // Somebody withdrew it after it was listed. That happens if two make a vault at the same place.
+                // The claim was withdrawn after the listing. That happens if two processes create a vault in the same store.
                 Err(BackendError::NotFound(..)) if listings < LISTINGS_MAX => continue 'list,
                 Err(BackendError::NotFound(..) | BackendError::TooLarge(..)) => return Ok(Some((listed, None))),
                 Err(error) => return Err(error).doing(|| format!("read {name}")),

@@ -1,12 +1,11 @@
-//! Fills new slots with what a rebuild finds, while sessions insert into them.
+//! Fills new slots with the entries of a rebuild, while sessions insert into them.
 //!
-//! Every change follows one rule, [`decide_fill`], under the write lock. So an insert during the filling is neither
-//! lost nor overwritten: one side always finds the other's entry. Nothing is synced before [`Filling::complete`]. After
-//! a crash, the slots start again or are filled again, and neither changes a correct entry.
+//! Every change follows one rule, [`decide_fill`], under the write lock. So a concurrent insert is neither lost nor overwritten: one side always
+//! finds the other's entry. Nothing is synced before [`Filling::complete`]. After a crash, the slots are reset or refilled, and neither changes a
+//! correct entry.
 //!
-//! A checkpoint's entries are sorted, and most of their ids are new here. So they are written as a sorted file, which RocksDB takes in
-//! completely: no log, no memtable, no compaction. But the entries of such a file hide existing ones. So ids that exist already are
-//! left out of the file, and written in the ordinary way. Under the lock, the code checks again whether there are more of them by now.
+//! A checkpoint's entries are sorted and mostly new here. So RocksDB ingests them as an SST file, without WAL, memtable or compaction. Ingested
+//! entries shadow existing ones, so existing ids are left out of the file and written normally. The existing ids are checked again under the lock.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -29,17 +28,16 @@ use crate::index::entry::{Found, Row, decide_fill};
 use crate::index::slot::{SlotSet, slot_of};
 use crate::index::{IndexError, is_preferred};
 
-/// Entries of one sorted file: 34 MB, and 42 MB in memory while they come together. Smaller files would be too many to be all open.
+/// Entries per SST file: 34 MB on disk, and 42 MB in memory while they are collected. Smaller files would be too many to keep open.
 pub const FILE_ENTRIES: usize = 1 << 19;
-/// Fewer than these go the ordinary way: a file costs some syncs. (Tests take it with a few.)
+/// Fewer entries are written normally, because an SST file costs several syncs.
 const FILE_ENTRIES_MIN: usize = if cfg!(test) { 8 } else { 4096 };
 /// If more than one in this many entries exists already, a file is not worth making.
 const THERE_MAX: usize = 4;
-/// What files being made are called, in the database's folder.
+/// Name prefix of unfinished SST files in the database directory.
 const FILE_PREFIX: &str = "filling-";
 
-/// The right to fill the slots that had started but were incomplete when it was given out. If a slot has started again
-/// since, its entries are ignored.
+/// A handle to fill the slots that were begun but incomplete when it was created. It ignores entries of slots that were reset since.
 #[derive(Clone)]
 pub struct Filling {
     index: RocksIndex,
@@ -63,7 +61,7 @@ impl RocksIndex {
 }
 
 impl Filling {
-    /// The database.
+    /// The index being filled.
     pub fn index(&self) -> &RocksIndex {
         &self.index
     }
@@ -73,7 +71,7 @@ impl Filling {
         self.generations.keys().copied().collect()
     }
 
-    /// Adds entries in any order; those of other slots are passed over.
+    /// Adds entries in any order. Skips entries of other slots.
     pub async fn add(&self, entries: Vec<Found>) -> Result<(), IndexError> {
         let generations = Arc::clone(&self.generations);
         self.index
@@ -84,11 +82,10 @@ impl Filling {
             .await
     }
 
-    /// Adds entries with ascending ids. This is fast if there are few entries yet. Entries of other slots are skipped.
-    /// Give it about [`FILE_ENTRIES`] at once.
+    /// Adds about [`FILE_ENTRIES`] entries with ascending ids. This is fast while the slots are nearly empty. Skips entries of other slots.
     ///
     /// # Panics
-    /// When they do not ascend.
+    /// If the ids do not ascend.
     pub async fn add_sorted(&self, entries: Vec<Found>) -> Result<(), IndexError> {
         let generations = Arc::clone(&self.generations);
         self.index
@@ -96,7 +93,7 @@ impl Filling {
             .await
     }
 
-    /// Says that all pieces of these packs that fall to the slots being filled were added.
+    /// Records that these packs are complete in the slots being filled.
     pub async fn add_packs(&self, packs: Vec<PackId>) -> Result<(), IndexError> {
         let generations = Arc::clone(&self.generations);
         self.index
@@ -116,8 +113,7 @@ impl Filling {
             .await
     }
 
-    /// Says that all of a rebuild is in the slots being filled; makes it durable with that. Answers which those are: of slots that were begun anew since this
-    /// was given out, or doubted, nothing is said.
+    /// Marks the slots complete, makes the rebuild durable, and returns them. Skips slots that were reset or doubted since this handle was created.
     pub async fn complete(&self) -> Result<SlotSet, IndexError> {
         let generations = Arc::clone(&self.generations);
         self.index
@@ -132,7 +128,7 @@ impl Filling {
 }
 
 impl Shared {
-    /// Of these slots, those that were not begun anew. Only the holder of the write lock can rely on it.
+    /// The given slots that still have the same generation. The result is stable only under the write lock.
     pub(super) fn still(&self, generations: &BTreeMap<u16, u32>) -> SlotSet {
         let table = self.table();
         let is_same = |(slot, generation): (&u16, &u32)| {
@@ -142,7 +138,7 @@ impl Shared {
         generations.iter().filter_map(is_same).collect()
     }
 
-    /// Those slots that are not complete. Late entries of a rebuild that was dropped could bring back what was removed since.
+    /// Like `still`, but only incomplete slots. Late entries of a cancelled rebuild could otherwise bring back removed entries.
     fn still_filled(&self, generations: &BTreeMap<u16, u32>) -> SlotSet {
         let still = self.still(generations);
         let table = self.table();
@@ -213,7 +209,7 @@ impl Shared {
         let mut state = self.lock();
         let filled = self.still_filled(generations);
         if !run.iter().all(|found| filled.contains(slot_of(&found.id))) {
-            // The slots started again, were dropped, or are complete. The rest goes the ordinary way.
+            // The slots were reset, dropped or completed meanwhile. Write the remaining entries normally.
             return self.fill(&mut state, generations, run);
         }
         let now_there = self.there(run)?;
@@ -240,7 +236,7 @@ impl Shared {
         self.fill(&mut state, generations, &aside)
     }
 
-    /// Ids that the run has and the database too.
+    /// The ids of the run that the database already has.
     fn there(&self, run: &[Found]) -> Result<Vec<ChunkId>, IndexError> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else {
             return Ok(Vec::new());
@@ -265,7 +261,7 @@ impl Shared {
         Ok(there)
     }
 
-    /// The numbers of all writers of a run, durable: a file's rows must not name any that a crash takes back.
+    /// Numbers all writers of a run durably. An ingested file must not refer to a number that a crash rolls back.
     fn number_all(&self, run: &[Found]) -> Result<HashMap<Writer, u32>, IndexError> {
         let db = &self.opened.db;
         let mut state = self.lock();
@@ -317,7 +313,7 @@ impl Shared {
         Ok(file)
     }
 
-    /// Lets the database take a file in, durable at once.
+    /// Ingests an SST file, which is durable at once.
     fn take_file(&self, file: &FileMade, entries: usize) -> Result<(), IndexError> {
         let db = &self.opened.db;
         let mut options = IngestExternalFileOptions::default();
@@ -329,7 +325,7 @@ impl Shared {
     }
 }
 
-/// A file of our own in the database's folder, removed unless the database took it.
+/// A temporary SST file in the database directory. It is removed on drop, unless the database ingested it.
 struct FileMade(PathBuf);
 
 impl Drop for FileMade {
@@ -339,7 +335,7 @@ impl Drop for FileMade {
     }
 }
 
-/// Removes what a crash left of files being made.
+/// Removes unfinished SST files that a crash left.
 pub(super) fn clear(path: &Path) -> Result<(), IndexError> {
     let clear = || -> io::Result<()> {
         for file in fs::read_dir(path)? {

@@ -1,7 +1,6 @@
-//! Forgets entries of packs that cycles deleted. Writers are not answered with them and readers find nothing there, so this only makes the index smaller.
+//! Removes the entries of packs that garbage collection deleted. Neither writers nor readers can use them, so this only shrinks the index.
 //!
-//! Reading all entries takes as long as there are many. So it is done only when at least a third of them are of no use. Ids are hashes, so the first entries
-//! show how many that are.
+//! A full scan is expensive, so it runs only if at least a third of the entries are stale. Ids are hashes, so the first entries are a fair sample.
 
 use std::ops::ControlFlow;
 
@@ -13,18 +12,16 @@ use super::{RocksIndex, Shared, WRITE_BATCH, WriteState, damage_key};
 use crate::ids::{ChunkId, PackId};
 use crate::index::IndexError;
 
-/// Entries that are looked at first.
+/// Entries sampled to estimate the stale share.
 const SAMPLE: u64 = 4096;
-/// One in so many has to be of no use.
+/// The full scan runs if at least one in this many entries is stale.
 const WORTH: u64 = 3;
 
 impl RocksIndex {
-    /// Forgets entries of packs that the list of this index lets go, if at least a third of all entries are such. Returns how many it forgot.
+    /// Removes the entries of packs that the pack list calls deleted, if they are at least a third of all entries. Returns the number removed.
     ///
-    /// To be called when a cycle has deleted something. Otherwise the index would grow for ever. It may be repeated, and dropped: then it goes on by itself.
-    ///
-    /// # Errors
-    /// When the database cannot be read or written. What was forgotten by then does no harm.
+    /// Call this after garbage collection has deleted packs, or the index grows without bound. Repeating it and failing halfway are harmless.
+    /// The work continues if the future is dropped.
     pub async fn forget_deleted(&self) -> Result<u64, IndexError> {
         self.run(Shared::forget_deleted).await
     }
@@ -73,9 +70,9 @@ impl Shared {
         Ok(forgotten)
     }
 
-    /// Forgets those of these entries that are still in such packs. Nothing is synced: if a crash brings them back, they are forgotten again.
+    /// Removes the entries that still point into deleted packs. Does not sync: if a crash brings them back, they are removed again.
     fn forget(&self, ids: &[ChunkId], is_gone: &dyn Fn(PackId) -> bool) -> Result<u64, IndexError> {
-        // A session may have inserted another place meanwhile.
+        // A session may have inserted another location meanwhile.
         let state = self.lock();
         let (mut batch, mut count) = (WriteBatch::default(), 0);
         let table = family(&self.opened.db, CHUNKS);

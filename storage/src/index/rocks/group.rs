@@ -1,4 +1,4 @@
-//! Reads the index's entries for one group of slots at one moment, for checkpoints.
+//! Reads a consistent snapshot of one slot group, for checkpoints.
 
 use rocksdb::{IteratorMode, ReadOptions};
 use tokio::sync::mpsc::Sender;
@@ -12,23 +12,23 @@ use crate::index::IndexError;
 use crate::index::entry::{Found, Row};
 use crate::index::slot::{SlotSet, group_of, groups_in, keys_of, slot_of, slots_of};
 
-/// Packs told at once: 3 MB.
+/// Packs per message: 3 MB.
 const PACKS_AT_ONCE: usize = 1 << 16;
 
-/// What is told of a group, in this order: its slots once, packs, entries.
+/// The contents of a group, sent in this order: its slots once, packs, entries.
 pub(crate) enum GroupMessage {
-    /// The slots that are complete, the group's lowest slot the lowest bit.
+    /// A bitmap of the complete slots. Bit 0 is the group's lowest slot.
     Slots(u64),
-    /// Packs that are in whole for all of these slots, ascending.
+    /// Packs that are fully indexed in all of these slots, ascending.
     Packs(Vec<PackId>),
     /// Entries of these slots, ascending.
     Entries(Vec<Found>),
 }
 
 impl RocksIndex {
-    /// Tells what it has of the complete ones of these slots of one group; `entries_max` at once. Ends early when nobody listens any more.
+    /// Streams the complete ones among `slots` of one group, `entries_max` entries per message. Stops early if the receiver is dropped.
     ///
-    /// The list of packs is never newer than the entries. Both belong to one moment, and a pack is noted after its entries.
+    /// The packs are never newer than the entries: both come from one snapshot, and a pack is recorded after its entries.
     pub(crate) async fn read_group(
         &self,
         group: u8,
@@ -50,7 +50,7 @@ impl Shared {
         to: &Sender<GroupMessage>,
     ) -> Result<(), IndexError> {
         let db = &self.opened.db;
-        // Take the table of slots and the snapshot together, so that no slot starts, is dropped or joined in between.
+        // Take the slot table and the snapshot together, so that no slot is begun, dropped or merged in between.
         let (snapshot, slots, generations) = {
             let _writing = self.lock();
             let complete: SlotSet = {

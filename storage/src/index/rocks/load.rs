@@ -1,4 +1,4 @@
-//! Fills a new index from the store: without a log, with one flush at the end, and then the stamp.
+//! Bulk-loads a new index from the store: no WAL, one flush at the end, and then the stamp.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::{RocksIndex, STAMP_KEY, WITNESS_KEY};
 use crate::ids::{ChunkId, Location, PackId};
 use crate::index::{ByList, ChunkIndex, IndexError};
 
-/// An index being made. Dropped before [`Self::finish`], it leaves an unfinished database, which is stale.
+/// A bulk load in progress. Dropped before [`Self::finish`], it leaves an unfinished database, which is stale.
 pub struct Load {
     index: RocksIndex,
 }
@@ -20,7 +20,7 @@ impl Load {
         Self { index }
     }
 
-    /// Goes by a list of packs, also after it was finished. Say this before the first entry, so that good packs are preferred.
+    /// Sets the pack list, which the finished index keeps. Call this before the first entry, so that good packs are preferred.
     pub fn go_by(&self, list: Option<Arc<ByList>>) {
         self.index.go_by(list);
     }
@@ -30,15 +30,12 @@ impl Load {
         self.index.run(move |shared| shared.insert(None, &entries)).await
     }
 
-    /// Notes damage found on the way.
+    /// Records damage that the rebuild found.
     pub async fn add_damage(&self, pack: PackId, frame_offset: Option<u32>) -> Result<(), IndexError> {
         self.index.add_damage(pack, frame_offset).await
     }
 
-    /// Makes all of it durable and the index whole, with the newest index segment that it was made from.
-    ///
-    /// # Errors
-    /// When the database cannot be written; it stays unfinished.
+    /// Flushes the index and marks it complete. `witness` is the newest index segment that was loaded. After an error the index stays unfinished.
     pub async fn finish(self, witness: Option<&str>) -> Result<RocksIndex, IndexError> {
         let witness = witness.map(str::to_owned);
         self.index

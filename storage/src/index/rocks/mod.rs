@@ -1,16 +1,16 @@
 //! The index in RocksDB. It needs 62 B of disk for each chunk, and limited memory for any number of chunks.
 //!
 //! It guarantees the following:
-//! 1. Acknowledged inserts, marks and notes of damage are synced.
+//! 1. Acknowledged inserts, lost marks and damage records are synced.
 //! 2. Reading an entry and writing its change is one step, because all writers hold one lock. A lookup takes no lock.
 //! 3. A database without a stamp is unfinished, and is refused like that of another vault.
-//! 4. Only [`RocksIndex::destroy`] deletes anything, and for slots [`RocksIndex::begin_slots`] and [`RocksIndex::drop_slots`]. And
-//!    [`RocksIndex::forget_deleted`] deletes entries that lead nowhere.
+//! 4. Only [`RocksIndex::destroy`] deletes the database, and only [`RocksIndex::begin_slots`] and [`RocksIndex::drop_slots`] clear slots.
+//!    [`RocksIndex::forget_deleted`] removes entries of deleted packs.
 //!
-//! An index of a home is one whole. A worker that answers for slots has only their entries in it. `slots` says which
-//! slots these are, and `packs` which packs are complete in them. `fill` rebuilds slots, and `group` reads them.
+//! In standalone mode the index is not sharded. A cluster worker's index has only the entries of the slots that it owns. `slots` tracks
+//! these slots, and `packs` which packs are complete in them. `fill` rebuilds slots, and `group` reads them.
 //!
-//! Calls run on tokio's blocking threads, and go on even if their future is dropped. `at_once` looks up a few ids without these threads.
+//! Calls run on tokio's blocking threads, and continue if their future is dropped. `at_once` looks up a few ids without these threads.
 
 mod at_once;
 mod fill;
@@ -50,23 +50,22 @@ pub use load::Load;
 pub use slots::SlotRow;
 pub use stamp::{INDEX_VERSION, Stamp};
 
-/// The cache is fitted to the number of entries after so many rows.
+/// The cache is resized to the number of entries after this many written rows.
 const FIT_EVERY: u64 = 1 << 20;
-/// How many ids one thread reads. If a disk needs 0.1 ms for a block, eight threads answer 512 ids in a few
-/// milliseconds. If the data are in memory, the question costs only a few wake-ups.
+/// Ids that one thread reads. At 0.1 ms per block, eight threads look up 512 ids in a few milliseconds. A cached lookup costs only a few wake-ups.
 const READ_BATCH: usize = 64;
 /// Rows read, decided and written as one batch: 75 KB. Each thread that writes keeps memory of several times this size.
 const WRITE_BATCH: usize = 1024;
 const STAMP_KEY: &[u8] = b"stamp";
 const WITNESS_KEY: &[u8] = b"witness";
 
-/// A [`ChunkIndex`] in a folder. Clones share it.
+/// A [`ChunkIndex`] in a directory. Clones share it.
 #[derive(Clone)]
 pub struct RocksIndex {
     shared: Arc<Shared>,
 }
 
-/// What an index did since it was opened.
+/// Operation counts since the index was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
     /// Ids asked for, by writers and readers.
@@ -75,7 +74,7 @@ pub struct Counters {
     pub rows_written: u64,
     /// Batches written.
     pub batches_written: u64,
-    /// Times it waited for the disk.
+    /// WAL syncs.
     pub syncs: u64,
 }
 
@@ -86,7 +85,7 @@ pub struct Memory {
     pub cache: u64,
     /// Rows not yet in files; bounded.
     pub memtables: u64,
-    /// What open files hold outside the cache.
+    /// Memory of open SST files outside the cache.
     pub tables: u64,
 }
 
@@ -94,9 +93,9 @@ struct Shared {
     opened: Opened,
     stamp: Stamp,
     writers: Writers,
-    /// Held while entries are read to be changed.
+    /// Held during each read-modify-write of entries.
     write: Mutex<WriteState>,
-    /// Changed by the holder of `write` alone.
+    /// Only the holder of `write` changes it.
     table: RwLock<Table>,
     goes_by: GoesBy,
     reads: Reads,
@@ -108,9 +107,9 @@ struct Shared {
 
 struct WriteState {
     next_number: u32,
-    /// An insert's or mark's batch was written and not synced: whoever acknowledges next must sync, also when it has nothing to write.
+    /// A batch was written but not synced. The next caller that acknowledges must sync, even if it has nothing to write.
     unsynced: bool,
-    /// Whether batches go through the log; a load needs none.
+    /// Whether batches go through the WAL. A bulk load bypasses it.
     logged: bool,
 }
 
@@ -118,8 +117,8 @@ impl RocksIndex {
     /// Opens the index of this vault and claim. Reads no entries: a few rows, and the indexes of at most 16 files.
     ///
     /// # Errors
-    /// [`IndexError::Stale`] if there is no database, or if it belongs to somebody else, is unfinished or damaged, or
-    /// has another version. Then delete and rebuild it. [`IndexError::Locked`] if it is open already.
+    /// [`IndexError::Stale`] if the database is missing, unfinished, damaged, or of another vault, claim or version: delete and rebuild it.
+    /// [`IndexError::Locked`] if it is open already.
     pub async fn open(path: &Path, stamp: Stamp) -> Result<Self, IndexError> {
         Self::open_with(path, stamp, options::database()).await
     }
@@ -136,7 +135,7 @@ impl RocksIndex {
             let is_current = stamp.check(&row).map_err(IndexError::Stale)?;
             let index = Self::start(opened, stamp, true)?;
             if !is_current {
-                // This comes before the first row of this version, so programs that cannot read such rows make the index anew.
+                // Update the stamp before the first row of this version, so that older programs rebuild the index instead of misreading it.
                 index.shared.put_meta(STAMP_KEY, &stamp.encode())?;
             }
             Ok(index)
@@ -144,10 +143,7 @@ impl RocksIndex {
         .await
     }
 
-    /// Makes an empty index, of a vault that holds nothing yet.
-    ///
-    /// # Errors
-    /// [`IndexError::Stale`] when there is one already.
+    /// Creates the index of an empty vault. Fails with [`IndexError::Stale`] if a database exists.
     pub async fn create(path: &Path, stamp: Stamp) -> Result<Self, IndexError> {
         let path = path.to_owned();
         blocking(move || {
@@ -159,10 +155,7 @@ impl RocksIndex {
         .await
     }
 
-    /// Starts to make an index from what the stores hold. It opens only after [`Load::finish`].
-    ///
-    /// # Errors
-    /// [`IndexError::Stale`] when there is one already.
+    /// Starts a bulk load of a new index, which opens only after [`Load::finish`]. Fails with [`IndexError::Stale`] if a database exists.
     pub async fn load(path: &Path, stamp: Stamp) -> Result<Load, IndexError> {
         let path = path.to_owned();
         blocking(move || {
@@ -172,10 +165,7 @@ impl RocksIndex {
         .await
     }
 
-    /// Removes an index and all it remembers.
-    ///
-    /// # Errors
-    /// [`IndexError::Locked`] when somebody has it open.
+    /// Deletes an index. Fails with [`IndexError::Locked`] if it is open.
     pub async fn destroy(path: &Path) -> Result<(), IndexError> {
         let path = path.to_owned();
         blocking(move || open::destroy(&path)).await
@@ -188,7 +178,7 @@ impl RocksIndex {
             opened,
             stamp,
             writers: Writers::default(),
-            // Opening wrote into a file what an earlier process had written without a sync.
+            // Opening has flushed the unsynced writes of an earlier process to a file.
             write: Mutex::new(WriteState {
                 next_number,
                 unsynced: false,
@@ -213,13 +203,12 @@ impl RocksIndex {
         self.shared.stamp
     }
 
-    /// Goes by another list of packs from now on. An index that was just opened goes by none, so whoever opens it says so before the first question.
+    /// Sets the pack list that filters answers. A newly opened index has none, so call this before the first lookup.
     pub fn go_by(&self, list: Option<Arc<ByList>>) {
         self.shared.goes_by.set(list);
     }
 
-    /// Remembers the newest index segment that this index has recorded. The vault must have that object as long as the
-    /// index is up to date.
+    /// Stores the name of the newest index segment in this index. The vault must have that object as long as the index is up to date.
     pub async fn set_witness(&self, name: &str) -> Result<(), IndexError> {
         let name = name.to_owned();
         self.run(move |shared| shared.put_meta(WITNESS_KEY, name.as_bytes()))
@@ -239,10 +228,7 @@ impl RocksIndex {
             .map_err(|_| IndexError::Malformed)
     }
 
-    /// Calls `each` with every entry, by id, until it breaks. Takes time in proportion; leaves the cache alone.
-    ///
-    /// # Errors
-    /// When the database cannot be read, or a row cannot.
+    /// Calls `each` with every entry in id order, until it breaks. This full scan bypasses the cache.
     pub async fn for_each<F>(&self, mut each: F) -> Result<(), IndexError>
     where
         F: FnMut(ChunkId, Entry) -> ControlFlow<()> + Send + 'static,
@@ -250,7 +236,7 @@ impl RocksIndex {
         self.run(move |shared| shared.for_each(&mut each)).await
     }
 
-    /// What it did so far.
+    /// Operation counts since the index was opened.
     pub fn counters(&self) -> Counters {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Counters {
@@ -261,7 +247,7 @@ impl RocksIndex {
         }
     }
 
-    /// Memory it holds now.
+    /// Current memory use.
     pub fn memory(&self) -> Memory {
         let Opened { db, cache, .. } = &self.shared.opened;
         let sum = |property: &str| {
@@ -275,7 +261,7 @@ impl RocksIndex {
         }
     }
 
-    /// Bytes of its files of rows. Those that lie in its log and in memory are not among them.
+    /// Bytes of the SST files. Rows in the WAL and the memtables do not count.
     pub fn disk_bytes(&self) -> u64 {
         let db = &self.shared.opened.db;
         let of = |name: &&str| {
@@ -300,8 +286,7 @@ impl RocksIndex {
         blocking(move || call(&shared)).await
     }
 
-    /// The entry of each id, in order. Several threads read them: a known id needs a block from anywhere, and if the
-    /// database is larger than memory, a disk reads many blocks at once in the time of one.
+    /// The entry of each id, in order. Several threads read them, because each known id needs a random block, and disks serve such reads in parallel.
     async fn entries(&self, ids: &[ChunkId]) -> Result<Vec<Option<Entry>>, IndexError> {
         // Sort all of them, so that ids in one block come in one batch.
         let mut order: Vec<usize> = (0..ids.len()).collect();
@@ -339,7 +324,7 @@ impl Shared {
         Ok(())
     }
 
-    /// What a session is told of entries.
+    /// Turns entries into lookup answers for a session.
     fn answer(&self, session: IndexSession, found: Vec<Option<Entry>>) -> Vec<Answer> {
         let by = self.goes_by.now();
         let is_good = |pack| may_answer(by.as_deref(), &session, pack);
@@ -347,7 +332,6 @@ impl Shared {
         answers.collect()
     }
 
-    /// The entry of each id, in order.
     fn entries(&self, ids: &[ChunkId]) -> Result<Vec<Option<Entry>>, IndexError> {
         self.reads.watch(|| self.read_entries(ids))
     }
@@ -392,7 +376,7 @@ impl Shared {
         Ok(found)
     }
 
-    /// Reads the entries of `ids`. `decide` says for each (by its place in `ids`) what to write instead. All changes are written as one batch.
+    /// Reads the entries of `ids`, and writes all changes as one batch. `decide` gets each position in `ids` and returns the new entry, if any.
     fn change(
         &self,
         state: &mut WriteState,
@@ -430,11 +414,11 @@ impl Shared {
         Ok(())
     }
 
-    /// Gives the cache the memory that so many entries are worth.
+    /// Resizes the cache to the estimated number of entries.
     fn fit_cache(&self) {
         let db = &self.opened.db;
         let keys = db.property_int_value_cf(family(db, CHUNKS), "rocksdb.estimate-num-keys");
-        // Without an estimate, the number stays the same.
+        // Without an estimate, the capacity stays the same.
         if let Ok(Some(entries)) = keys {
             self.opened.cache.clone().set_capacity(options::cache_bytes(entries));
         }
@@ -485,7 +469,7 @@ impl Shared {
             Some(session) => may_answer(by.as_deref(), session, pack),
             None => is_preferred(by.as_deref(), pack),
         };
-        // In this order, each insert walks through memory that the one before has brought into the cache. Equal ids keep their order.
+        // Sorted inserts have better CPU cache locality. The sort is stable, so equal ids keep their order.
         let mut entries: Vec<&(ChunkId, Location)> = entries.iter().collect();
         entries.sort_by_key(|(id, _)| id);
         let ids: Vec<ChunkId> = entries.iter().map(|(id, _)| *id).collect();
@@ -504,7 +488,7 @@ impl Shared {
         self.sync(&mut state)
     }
 
-    /// Changes any number of entries, each by its place in `ids`; the caller syncs before it lets go of the lock.
+    /// Like `change`, for any number of entries. The caller syncs before it releases the lock.
     fn change_all(
         &self,
         state: &mut WriteState,

@@ -1,7 +1,6 @@
-//! Opens, makes and deletes the database, and translates its errors.
+//! Opens, creates and deletes the database, and translates its errors.
 //!
-//! Nothing here deletes or replaces a database on its own. If one is unusable, the error is [`IndexError::Stale`], and
-//! the caller deletes and rebuilds it.
+//! Nothing here deletes or replaces a database on its own. An unusable one gives [`IndexError::Stale`], and the caller deletes and rebuilds it.
 
 use std::fs;
 use std::io;
@@ -15,7 +14,7 @@ use crate::index::IndexError;
 
 pub(super) struct Opened {
     pub(super) db: DB,
-    /// For its statistics.
+    /// Tests read RocksDB's statistics from it.
     #[cfg(test)]
     pub(super) options: Options,
     pub(super) cache: Cache,
@@ -23,10 +22,10 @@ pub(super) struct Opened {
 
 pub(super) fn open(path: &Path, mut options: Options) -> Result<Opened, IndexError> {
     if !path.join("CURRENT").exists() {
-        // RocksDB would take that for an empty folder, and remove the files in it.
+        // RocksDB would treat the directory as empty, and remove the files in it.
         return Err(IndexError::Stale(format!("there is none at {}", path.display())));
     }
-    // There is always one, even after a crash. RocksDB notices missing older logs, but not a missing last one.
+    // A WAL file always exists, even after a crash. RocksDB notices missing older WAL files, but not a missing last one.
     if !names(path)?.iter().any(|name| name.ends_with(".log")) {
         return Err(IndexError::Stale("its log is gone".into()));
     }
@@ -63,7 +62,7 @@ fn open_families(path: &Path, options: &Options) -> Result<Opened, IndexError> {
     })
 }
 
-/// Removes the database's files and, if nothing else is in it, the folder.
+/// Removes the database's files, and the directory if it is then empty.
 pub(super) fn destroy(path: &Path) -> Result<(), IndexError> {
     if !path.exists() {
         return Ok(());
@@ -98,7 +97,7 @@ pub(super) fn family<'a>(db: &'a DB, name: &str) -> &'a ColumnFamily {
     db.cf_handle(name).expect("all tables were opened")
 }
 
-/// What an error of an open database means.
+/// Classifies an error of an open database.
 pub(super) fn trouble(what: &'static str, error: rocksdb::Error) -> IndexError {
     let text: &str = error.as_ref();
     if error.kind() == ErrorKind::Corruption {
@@ -115,7 +114,7 @@ pub(super) fn trouble(what: &'static str, error: rocksdb::Error) -> IndexError {
     IndexError::database(what, kind, error)
 }
 
-/// What an error of opening means.
+/// Classifies an error from opening the database.
 fn refused(error: rocksdb::Error) -> IndexError {
     let text: &str = error.as_ref();
     if error.kind() == ErrorKind::IOError && text.contains("/LOCK: ") {

@@ -1,7 +1,7 @@
-//! Options for RocksDB: limited memory, and opening reads only what lists the files.
+//! RocksDB options that bound memory and keep opening cheap.
 //!
-//! Keys are hashes, so a lookup may need any block. An unknown id should cost one look into a filter, and a known one a
-//! small block. Memory is the block cache, with filters and index blocks in it, and two memtables.
+//! Keys are hashes, so a lookup may need any block. An unknown id should cost one filter probe, and a known id one small block.
+//! Memory consists of the block cache, which includes filters and index blocks, and two memtables.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, LogLevel,
@@ -14,36 +14,35 @@ pub(super) const CHUNKS: &str = "chunks";
 pub(super) const WRITERS: &str = "writers";
 pub(super) const DAMAGE: &str = "damage";
 pub(super) const SLOTS: &str = "slots";
-/// Packs that are in whole, by generation of slots.
+/// Fully indexed packs, by slot generation.
 pub(super) const PACKS: &str = "packs";
-/// Stamp, witness and life.
+/// Stamp, witness and process incarnation.
 pub(super) const META: &str = "meta";
 /// RocksDB insists on this one; it stays empty.
 const DEFAULT: &str = "default";
 pub(super) const FAMILIES: [&str; 7] = [DEFAULT, CHUNKS, WRITERS, DAMAGE, SLOTS, PACKS, META];
 
-/// Blocks, filters and index blocks in memory, of a small index.
+/// Minimum size of the cache for blocks, filters and index blocks.
 pub(super) const CACHE_BYTES: usize = 32 << 20;
-/// And of the largest: a thousand million entries.
+/// Maximum cache size, enough for a billion entries.
 const CACHE_BYTES_MAX: usize = 1700 << 20;
 /// Cache for each entry, in eighths of a byte. With the memtables, this gives 2 B at 100 million entries. Filters (7 bits) and index
 /// blocks (3 bits) need 1.3 B. While they are in memory, a lookup reads nothing for an unknown id, and a single block for a known one.
 const CACHE_EIGHTHS: u64 = 13;
-/// Entries collect here before they are written as a sorted file; two of them.
+/// Size of each of the two memtables for chunk entries.
 const MEMTABLE_BYTES: usize = 16 << 20;
-/// The small tables' memtables.
+/// Memtable size of the other column families.
 const SMALL_MEMTABLE_BYTES: usize = 1 << 20;
-/// What is replayed on open at most.
+/// Maximum WAL size, which bounds the replay on open.
 const WAL_BYTES: u64 = 64 << 20;
 /// 100 million entries need about 200 files of 34 MB while they are filled, and 110 files of 64 MiB after merging.
 const OPEN_FILES: i32 = 512;
 const FILE_BYTES: u64 = 64 << 20;
-/// One lookup reads one block, so small ones: about 60 entries.
+/// Blocks are small (about 60 entries), because each lookup reads one.
 const BLOCK_BYTES: usize = 4 << 10;
-/// As good as a Bloom filter of so many bits a key (1 % false positives), at 7 bits a key.
+/// Bloom-equivalent bits per key (1 % false positives). The ribbon filter needs only 7.
 const FILTER_BITS: f64 = 10.0;
 
-/// Memory for the cache of an index of so many entries.
 pub(super) fn cache_bytes(entries: u64) -> usize {
     let bytes = usize::try_from(entries.saturating_mul(CACHE_EIGHTHS) / 8).unwrap_or(usize::MAX);
     bytes.clamp(CACHE_BYTES, CACHE_BYTES_MAX)
@@ -65,20 +64,20 @@ pub(super) fn database() -> Options {
     options.set_log_level(LogLevel::Warn);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
-    // Records at the end of a log that a crash cut off were never acknowledged. But damage before the end, or a missing log, affects
-    // acknowledged ones, and must not stay unnoticed. The default mode would stop there and open. This mode makes the index stale.
+    // Records that a crash cut off the WAL's end were never acknowledged. But earlier damage or a missing WAL file loses acknowledged records.
+    // The default mode would stop the replay there and open silently. This mode makes the index stale.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_track_and_verify_wals_in_manifest(true);
     options
 }
 
-/// The tables, sharing one block cache.
+/// The column families, which share one block cache.
 pub(super) fn families(cache: &Cache) -> Vec<ColumnFamilyDescriptor> {
     let family = |name| ColumnFamilyDescriptor::new(name, if name == CHUNKS { chunks(cache) } else { small(cache) });
     FAMILIES.into_iter().map(family).collect()
 }
 
-/// Options of the table of entries, and of files made for it.
+/// Options of the `chunks` column family, and of SST files ingested into it.
 pub(super) fn chunks(cache: &Cache) -> Options {
     let mut table = blocks(cache);
     table.set_block_size(BLOCK_BYTES);
@@ -86,12 +85,12 @@ pub(super) fn chunks(cache: &Cache) -> Options {
     // The index has small partitions, so parts that nobody uses are not in memory.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_pin_top_level_index_and_filter(true);
-    // A file's filter is one block of at most 0.8 MB. Ids are hashes, so a few questions use all filters, and these are
-    // soon in memory anyway. Finding the right partition of a filter took longer than using it.
+    // A file's filter is one block of at most 0.8 MB. Ids are hashes, so a few lookups load all filters into memory anyway.
+    // Finding the right partition of a filter took longer than probing it.
     table.set_partition_filters(false);
     table.set_whole_key_filtering(true);
     table.set_optimize_filters_for_memory(true);
-    // Bloom for files that live for minutes, and ribbon below, which is smaller but slower to make.
+    // Bloom filters for files that live for minutes. Lower levels use ribbon filters, which are smaller but slower to build.
     table.set_hybrid_ribbon_filter(FILTER_BITS, 1);
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);

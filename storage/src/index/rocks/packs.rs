@@ -1,11 +1,11 @@
-//! Remembers which packs are complete in this index, for its slots.
+//! Records which packs are complete in the slots of this index.
 //!
-//! A row (generation, pack) → groups means: *the index has all pieces of this pack that belong to the generation's
-//! slots in these groups.* That stays true whatever happens: entries leave an index only with their slots, or when the pack in which they lie was deleted. An insert writes a row for every
-//! generation in use, because it has the pieces of all slots here. The rebuild of a generation writes only rows of that generation.
+//! A row (generation, pack) → groups means: *the index has all pieces of this pack that belong to the generation's slots in these groups.*
+//! That stays true, because entries leave an index only with their slots, or after their pack was deleted. An insert has the pieces of all slots
+//! here, so it writes a row for every generation in use. The rebuild of a generation writes only rows of that generation.
 //!
-//! Every batch of grants makes a generation. So from time to time the complete ones are joined. A pack stays in the
-//! joint set if it was in every generation that has slots in the group.
+//! Every batch of grants creates a generation, so complete generations are merged from time to time. A pack stays in the merged set if it was in
+//! every generation that has slots in the group.
 
 use std::collections::BTreeMap;
 
@@ -19,12 +19,12 @@ use crate::ids::{ChunkId, Location, PackId};
 use crate::index::slot::SlotSet;
 use crate::index::{IndexError, IndexSession};
 
-/// Generations beside each other, and so rows that an insert writes for a pack. Joining reads all rows.
+/// Generations kept before they are merged. An insert writes one row per pack and generation, and a merge reads all rows.
 pub(super) const GENERATIONS_MAX: usize = 8;
-/// Packs joined under one hold of the lock: some milliseconds.
+/// Packs merged per hold of the lock, which takes some milliseconds.
 const JOIN_BATCH: usize = 4096;
 
-/// The row's key: generation, writer, number; big-endian, so that a generation's packs stand in their order.
+/// The row's key: generation, writer, number. It is big-endian, so that a generation's packs are sorted.
 pub(super) fn pack_key(generation: u32, pack: PackId) -> Vec<u8> {
     let mut key = generation_key(generation);
     key.extend_from_slice(&writers::encode(pack.writer));
@@ -56,7 +56,7 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// To read one generation's rows.
+/// Limits an iterator to one generation's rows.
 pub(super) fn read_options(generation: u32) -> ReadOptions {
     let mut read = ReadOptions::default();
     read.fill_cache(false);
@@ -75,13 +75,13 @@ impl Iterator for Rows<'_> {
     }
 }
 
-/// A pack and the groups in which it is whole.
+/// A pack and the groups in which it is complete.
 type WholeIn = (PackId, u64);
 
 /// Generations and the groups in which they have slots.
 type Generations = BTreeMap<u32, u64>;
 
-/// Packs that are in every generation which has slots in a group: of each, in which groups. Ascending.
+/// Intersects generations. Yields each pack, ascending, with the groups in which every generation with slots there has it.
 pub(super) struct Joint<R> {
     rows: Vec<(u64, R, Option<WholeIn>)>,
     groups: u64,
@@ -128,11 +128,10 @@ impl<R: Iterator<Item = Result<(PackId, u64), IndexError>>> Iterator for Joint<R
 }
 
 impl RocksIndex {
-    /// Inserts like [`crate::index::ChunkIndex::insert`], and notes for each pack in which groups of slots it is complete.
-    /// That means: `entries` and this session's earlier inserts had *all* of its pieces for this index's slots in the group.
+    /// Inserts like [`crate::index::ChunkIndex::insert`], and records for each pack the slot groups in which it is complete.
+    /// Complete means that `entries` and this session's earlier inserts had *all* of its pieces for this index's slots in the group.
     ///
-    /// Of groups without slots nothing is noted. A sender that knew less slots to be here than there are must not name their groups: it
-    /// sent the pieces elsewhere.
+    /// Groups without slots here are ignored. A sender that did not know all local slots of a group must not name it: it sent those pieces elsewhere.
     pub async fn insert_packs(
         &self,
         session: IndexSession,
@@ -144,15 +143,15 @@ impl RocksIndex {
         self.run(move |shared| {
             let mut state = shared.lock();
             shared.insert_locked(&mut state, Some(session), &entries)?;
-            // This comes after the entries in the same log, and a log loses only its end. So a pack's row never exists
-            // without its entries. (One batch for both would contain a pack of 65,536 pieces.)
+            // The pack rows follow the entries in the same WAL, and a crash loses only the WAL's end. So a pack's row never exists
+            // without its entries. (One batch for both could contain a pack of 65,536 pieces.)
             shared.note_packs(&mut state, &packs)?;
             shared.sync(&mut state)
         })
         .await
     }
 
-    /// Number of packs that are in whole, for all of these slots that are complete. Reads a row a pack.
+    /// Counts the packs that are fully indexed in all complete slots among `slots`. Reads one row per pack.
     pub async fn pack_count(&self, slots: &SlotSet) -> Result<u64, IndexError> {
         let slots = slots.intersection(&self.complete());
         self.run(move |shared| {
@@ -179,7 +178,7 @@ impl Shared {
         generations.filter(|(_, groups)| *groups != 0).collect()
     }
 
-    /// Notes packs in all generations in use.
+    /// Records packs in all generations in use.
     fn note_packs(&self, state: &mut WriteState, packs: &[(PackId, u64)]) -> Result<(), IndexError> {
         let noted_in = self.table().noted_in();
         let rows = packs.iter().flat_map(|(pack, groups)| {
@@ -220,14 +219,14 @@ impl Shared {
         db.write_opt(batch, &options).map_err(|e| trouble("note packs", e))
     }
 
-    /// Joins the generations whose slots are all complete, if there are more than this number. Inserts go on meanwhile.
+    /// Merges the generations whose slots are all complete, if there are more than `most`. Inserts continue meanwhile.
     pub(super) fn join_generations_over(&self, most: usize) -> Result<(), IndexError> {
         let Some((into, from)) = self.begin_joining(most)? else {
             return Ok(());
         };
         let joined = self.join(into, &from);
-        // Do this after an error, too, so that nobody goes on writing a generation that no slot will have. Its number
-        // is used again only after the next opening has removed its rows.
+        // Reset this after an error, too, so that inserts stop writing a generation that no slot will have. Its number
+        // is reused only after the next opening has removed its rows.
         self.table_mut().joining = None;
         joined
     }
@@ -245,7 +244,7 @@ impl Shared {
             return Ok(None);
         }
         let into = table.take_generation()?;
-        // From now on every insert also notes its packs in the new generation. So the reading below misses nothing.
+        // From now on every insert also records its packs in the new generation. So the merge's scan misses nothing.
         table.joining = Some((into, from.values().fold(0, |all, groups| all | groups)));
         Ok(Some((into, from)))
     }
@@ -266,7 +265,7 @@ impl Shared {
             self.add_packs(&mut self.lock(), rows)?;
         }
         let mut state = self.lock();
-        // This says nothing about slots that started or were dropped meanwhile, because none of the joined generations has them.
+        // Slots that were begun or dropped meanwhile are unaffected, because they are in none of the merged generations.
         let moved: BTreeMap<u16, Held> = {
             let table = self.table();
             let held = table

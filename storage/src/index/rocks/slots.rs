@@ -1,8 +1,7 @@
-//! Remembers for which slots this database answers: since which grant, whether their rebuild is complete, and in which generation they started.
+//! Tracks the slots that this database owns: since which grant, whether their rebuild is complete, and their generation.
 //!
-//! Slots that start together form a **generation**, and this database numbers the generations. For each generation it
-//! records which packs are complete (`packs`). A slot that arrives later has another generation, for which nothing is
-//! recorded yet. So it cannot make an older record wrong. Neither can a slot that leaves.
+//! Slots that start together form a numbered **generation**. For each generation, `packs` records which packs are complete. A slot that arrives
+//! later gets a new generation without records. So it cannot invalidate an older record, and neither can a slot that leaves.
 //!
 //! The whole table is in memory (at most 4096 rows). Only the holder of the write lock changes it, after the batch is synced.
 
@@ -19,12 +18,12 @@ use crate::index::slot::{SlotSet, keys_of};
 
 const LIFE_KEY: &[u8] = b"life";
 
-/// A slot as this database has it.
+/// The state of a slot in this database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotRow {
-    /// The first grant since which its entries are whole and ours, without a break.
+    /// The grant since which this database has owned the slot without interruption.
     pub since: u64,
-    /// Whether all that was there before that grant is in it by now.
+    /// Whether the entries from before that grant have been rebuilt.
     pub complete: bool,
 }
 
@@ -37,14 +36,14 @@ pub(super) struct Held {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     pub(super) slots: BTreeMap<u16, Held>,
-    /// The generation that others are being joined into, and their groups. Inserts write it like those in use.
+    /// The target generation of a running merge, and its groups. Inserts write it like the generations in use.
     pub(super) joining: Option<(u32, u64)>,
-    /// No generation from here on was ever used, so none has rows of packs.
+    /// This and all higher generations are unused, so they have no pack rows.
     pub(super) next_generation: u32,
 }
 
 impl Table {
-    /// Reads it, and clears what an interrupted joining left.
+    /// Reads the table, and removes the leftovers of an interrupted merge.
     pub(super) fn load(db: &DB) -> Result<Self, IndexError> {
         let mut table = Self::default();
         for row in db.iterator_cf(family(db, SLOTS), IteratorMode::Start) {
@@ -82,7 +81,7 @@ impl Table {
         generations
     }
 
-    /// What an insert of whole packs must be noted in: generations and the groups in which they have slots.
+    /// The generations in which an insert must record its packs, with the groups in which they have slots.
     pub(super) fn noted_in(&self) -> BTreeMap<u32, u64> {
         let of = |(generation, slots): (u32, SlotSet)| (generation, slots.groups());
         let mut noted: BTreeMap<u32, u64> = self.generations().into_iter().map(of).collect();
@@ -90,7 +89,7 @@ impl Table {
         noted
     }
 
-    /// A generation that never was.
+    /// Allocates an unused generation.
     pub(super) fn take_generation(&mut self) -> Result<u32, IndexError> {
         let generation = self.next_generation;
         self.next_generation = after(generation)?;
@@ -103,12 +102,12 @@ fn after(generation: u32) -> Result<u32, IndexError> {
     generation.checked_add(1).ok_or(IndexError::Malformed)
 }
 
-/// Where rows of packs of a generation begin.
+/// The first key of a generation's pack rows.
 pub(super) fn generation_key(generation: u32) -> Vec<u8> {
     generation.to_be_bytes().to_vec()
 }
 
-/// Where rows of packs of generations before this one end; without one, all.
+/// The exclusive end key of the generations before `next`, or of all generations.
 pub(super) fn generations_end(next: Option<u32>) -> Vec<u8> {
     next.map_or(vec![u8::MAX; 5], |next| next.to_be_bytes().to_vec())
 }
@@ -139,59 +138,50 @@ fn decode(bytes: &[u8]) -> Option<Held> {
 }
 
 impl RocksIndex {
-    /// The slots that it has, ascending.
+    /// The slots of this index, ascending.
     pub fn slots(&self) -> Vec<(u16, SlotRow)> {
         let table = self.shared.table();
         table.slots.iter().map(|(slot, held)| (*slot, held.row)).collect()
     }
 
-    /// Those of them whose rebuild is complete.
+    /// The slots whose rebuild is complete.
     pub fn complete(&self) -> SlotSet {
         let table = self.shared.table();
         let complete = table.slots.iter().filter(|(_, held)| held.row.complete);
         complete.map(|(slot, _)| *slot).collect()
     }
 
-    /// Starts slots afresh under the grant `since`: forgets all of their entries, and what packs they had. They are incomplete until
-    /// [`Filling::complete`](super::Filling::complete). Durable when this returns.
+    /// Resets slots under the grant `since`: removes their entries and pack rows. They are incomplete until
+    /// [`Filling::complete`](super::Filling::complete). Durable when this returns; an error changes nothing.
     ///
-    /// A rebuild of these slots that is still under way under an earlier beginning changes nothing of them any more.
-    ///
-    /// # Errors
-    /// When the database cannot take it; nothing is changed.
+    /// An earlier rebuild that is still running no longer changes these slots.
     pub async fn begin_slots(&self, slots: &SlotSet, since: u64) -> Result<(), IndexError> {
         let slots = slots.clone();
         self.run(move |shared| shared.begin_slots(&slots, Begin::Afresh(since)))
             .await
     }
 
-    /// Notes that some of its slots may lack entries. They are incomplete until [`Filling::complete`](super::Filling::complete),
-    /// but keep their entries, also that some are lost. It is durable when this returns.
+    /// Records that slots may lack entries. They keep their entries and lost marks, but are incomplete until
+    /// [`Filling::complete`](super::Filling::complete). Durable when this returns; an error changes nothing.
     ///
-    /// A rebuild of these slots that is still under way changes nothing of them any more.
-    ///
-    /// # Errors
-    /// When the database cannot take it; nothing is changed.
+    /// An earlier rebuild that is still running no longer changes these slots.
     pub async fn doubt_slots(&self, slots: &SlotSet) -> Result<(), IndexError> {
         let slots = slots.clone();
         self.run(move |shared| shared.begin_slots(&slots, Begin::Again)).await
     }
 
-    /// Forgets slots that are another's now: their entries and rows. Durable when this returns.
-    ///
-    /// # Errors
-    /// When the database cannot take it; nothing is changed.
+    /// Removes the entries and rows of slots that another worker now owns. Durable when this returns; an error changes nothing.
     pub async fn drop_slots(&self, slots: &SlotSet) -> Result<(), IndexError> {
         let slots = slots.clone();
         self.run(move |shared| shared.begin_slots(&slots, Begin::Never)).await
     }
 
-    /// Records the life of the process that uses the database from now on. Durable when this returns.
+    /// Records the incarnation of the process that uses the database from now on. Durable when this returns.
     pub async fn set_life(&self, life: [u8; 16]) -> Result<(), IndexError> {
         self.run(move |shared| shared.put_meta(LIFE_KEY, &life)).await
     }
 
-    /// The life that was last given to [`Self::set_life`]: the process that used the database since it was opened.
+    /// The process incarnation last given to [`Self::set_life`].
     pub async fn life(&self) -> Result<Option<[u8; 16]>, IndexError> {
         let row = self.run(|shared| {
             let db = &shared.opened.db;
@@ -204,14 +194,13 @@ impl RocksIndex {
     }
 }
 
-/// How slots are begun.
 #[derive(Debug, Clone, Copy)]
 enum Begin {
     /// Emptied, under this grant.
     Afresh(u64),
-    /// To be filled again under the same grant, with what they have.
+    /// To be refilled under the same grant, keeping their entries.
     Again,
-    /// Emptied, and not here any more.
+    /// Emptied and dropped.
     Never,
 }
 
@@ -224,7 +213,7 @@ impl Shared {
         self.table.write().expect("no holder of this lock panics")
     }
 
-    /// Writes a batch and everything before it to the disk.
+    /// Writes a batch, and syncs it with all earlier writes.
     pub(super) fn write_synced(&self, state: &mut WriteState, batch: WriteBatch) -> Result<(), IndexError> {
         let mut options = WriteOptions::default();
         options.disable_wal(!state.logged);
@@ -292,7 +281,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Marks those of these slots that are of the same generation still.
+    /// Marks the slots complete that still have the given generation, and returns them.
     pub(super) fn complete_slots(&self, generations: &BTreeMap<u16, u32>) -> Result<SlotSet, IndexError> {
         let db = &self.opened.db;
         let mut state = self.lock();

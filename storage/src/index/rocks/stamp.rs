@@ -1,12 +1,12 @@
-//! Writes into the database to whom it belongs, and checks that when it is opened.
+//! Records the vault and claim of a database, and checks them on open.
 
 use tresor_vocabulary::ids::VaultId;
 
 use crate::ids::ClusterId;
 
-/// Version of the tables and rows. The version before is read as it is, and gets this number. Any other one is rebuilt, because the index is only a memory.
+/// Schema version. The previous version is read as it is and restamped. Any other version is rebuilt, because the index is only derived data.
 pub const INDEX_VERSION: u32 = 3;
-/// Its rows are longer, and differ in nothing else.
+/// This version differs only in having longer rows.
 const VERSION_BEFORE: u32 = 2;
 
 /// The vault and the claim on it that an index was made under.
@@ -14,7 +14,7 @@ const VERSION_BEFORE: u32 = 2;
 /// If somebody took the vault over in between, they may have deleted packs. So a later claim needs a rebuild.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// The vault.
+    /// The vault whose chunks are indexed.
     pub vault: VaultId,
     /// The cluster or home that may write.
     pub cluster: ClusterId,
@@ -29,10 +29,7 @@ impl Stamp {
         [&INDEX_VERSION.to_le_bytes()[..], &self.vault.0, numbers.as_flattened()].concat()
     }
 
-    /// Compares a stored row with this stamp. Returns whether the index has this program's version; if not, the stamp is to be written again.
-    ///
-    /// # Errors
-    /// Why the index must be rebuilt.
+    /// Compares a stored row with this stamp. `false` means the previous version: rewrite the stamp. An error says why a rebuild is needed.
     pub(super) fn check(&self, row: &[u8]) -> Result<bool, String> {
         let (version, _) = row.split_first_chunk::<4>().ok_or("its stamp is cut short")?;
         let version = u32::from_le_bytes(*version);

@@ -14,7 +14,7 @@ use super::options::WRITERS;
 use crate::ids::{ClusterId, PartId, Writer};
 use crate::index::IndexError;
 
-/// Writers in memory, each way; then it starts anew. About 6 MB.
+/// Writers cached in each direction, about 6 MB. A full cache is cleared.
 const CACHED_MAX: usize = 1 << 16;
 
 const BY_NUMBER: u8 = b'n';
@@ -32,7 +32,7 @@ struct Known {
     by_writer: HashMap<Writer, u32>,
 }
 
-/// Numbers given within a batch that is not written yet. Only the holder of the write lock has one.
+/// Numbers assigned in a batch that is not written yet. Only the holder of the write lock has a `Numbering`.
 pub(super) struct Numbering<'a> {
     writers: &'a Writers,
     next: u32,
@@ -40,7 +40,6 @@ pub(super) struct Numbering<'a> {
 }
 
 impl Writers {
-    /// The first number that is free.
     pub(super) fn next_number(db: &DB) -> Result<u32, IndexError> {
         let end = number_key(u32::MAX);
         let last = db
@@ -139,7 +138,7 @@ impl<'a> Numbering<'a> {
         Ok(number)
     }
 
-    /// Keeps the numbers given, after the batch was written. Returns the first free one.
+    /// Caches the new numbers after the batch was written. Returns the first free number.
     pub(super) fn written(self) -> u32 {
         self.writers.remember(self.given);
         self.next
@@ -157,7 +156,7 @@ fn writer_key(writer: Writer) -> [u8; 25] {
     key
 }
 
-/// A writer's bytes, in the order of its text form.
+/// Encodes a writer so that the bytes sort like its text form.
 pub(super) fn encode(writer: Writer) -> [u8; 24] {
     let mut bytes = [0; 24];
     let numbers = [writer.cluster.0, writer.session.0, writer.part.0];
