@@ -1,4 +1,4 @@
-//! Where a process listens.
+//! Network addresses of the form `host:port`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use crate::ids::ParseIdError;
 
-/// Most addresses in a list. A cluster has 3 to 7 coordinators, with two addresses each at most.
+/// The most addresses in a list. A cluster has 3 to 7 coordinators, with at most two addresses each.
 pub const ADDRESSES_MAX: usize = 32;
 
 /// A host and a port, written as `host:port`. An IPv6 address has brackets.
@@ -14,12 +14,12 @@ pub const ADDRESSES_MAX: usize = 32;
 pub struct Address {
     /// A name or an IP address, without brackets.
     pub host: String,
-    /// The port.
+    /// The TCP port; parsing refuses 0.
     pub port: u16,
 }
 
 impl Address {
-    /// Whether it means every address of a machine. Then nobody else can use it.
+    /// Whether the host is a wildcard address, such as `0.0.0.0`. Other hosts cannot connect to it.
     pub fn is_unspecified(&self) -> bool {
         self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }

@@ -1,4 +1,4 @@
-//! An error and its causes, as logs and people read them.
+//! Formats and walks the chain of an error's causes.
 
 use std::error::Error;
 
@@ -19,8 +19,7 @@ pub fn sources<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a
     std::iter::successors(Some(error), |error: &&'a (dyn Error + 'static)| (*error).source())
 }
 
-/// The last cause, or the error itself when it has none. Layers of a connection stand above it that only say
-/// `transport error`.
+/// The root cause, or the error itself if it has none. The outer layers of a connection error only say `transport error`.
 pub fn innermost<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     sources(error).last().unwrap_or(error)
 }

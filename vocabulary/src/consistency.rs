@@ -4,22 +4,22 @@ use serde::{Deserialize, Serialize};
 
 /// How consistent the disks of a recovery point are, with each other and in themselves.
 ///
-/// The coordinators' log stores it by its place in this list, a manifest by its word.
+/// The coordinators' log stores it by its position in this list, a manifest by its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Consistency {
     /// As after a power cut.
     Crash,
-    /// File systems were quiet.
+    /// File systems were quiesced.
     Filesystem,
-    /// Applications were quiet, too.
+    /// Applications were quiesced, too.
     Application,
 }
 
 impl Consistency {
-    /// All of them, in their order.
+    /// All variants, from weakest to strongest.
     pub const ALL: [Self; 3] = [Self::Crash, Self::Filesystem, Self::Application];
 
-    /// Its word in manifests, messages, metrics and JSON.
+    /// Its name in manifests, messages, metrics and JSON.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Crash => "crash",
@@ -28,7 +28,7 @@ impl Consistency {
         }
     }
 
-    /// The consistency of a word. None for one of a later version.
+    /// Parses a name. `None` for an unknown one, such as that of a later version.
     pub fn of(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|consistency| consistency.word() == word)
     }

@@ -1,52 +1,52 @@
-//! What an attempt of a job took, in numbers.
+//! Statistics of a job attempt.
 //!
-//! A new number has four places: here, in the messages of the wire (`agent.proto`, `admin.proto`) with their conversion in
-//! `proto`, where it is counted, and where it is shown.
+//! Add a new counter in four places: here, the wire messages (`agent.proto`, `admin.proto`, with their conversion in `proto`),
+//! the code that counts it, and the code that shows it.
 
 use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-/// What an attempt of a job took.
+/// Statistics of a job attempt.
 ///
-/// The coordinators' log stores these numbers in this order. A new one is marked `#[serde(skip)]`, or logs that exist would
-/// be read as something else; to be logged it needs a new form of entries and rows.
+/// The coordinators' log stores these fields in this order. Mark a new one `#[serde(skip)]`, or existing logs would be misread.
+/// Logging it needs a new log version for entries and rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Counts {
     /// Bytes read from disks (holes left out), or fetched from the store.
     pub bytes_read: u64,
     /// Plaintext of new chunks, or bytes written to targets.
     pub bytes_new: u64,
-    /// Bytes put, the manifest included.
+    /// Bytes uploaded, including the manifest.
     pub bytes_stored: u64,
     /// Size of the disks.
     pub bytes_logical: u64,
-    /// How long, milliseconds.
+    /// The duration in milliseconds.
     pub took_ms: u64,
-    /// New chunks.
+    /// Chunks that were not deduplicated.
     pub chunks_new: u64,
     /// Chunks that the parent or the index had.
     pub chunks_known: u64,
-    /// Segments whose leaf was taken over from the parent.
+    /// Segments whose leaf was inherited from the parent.
     pub segments_inherited: u64,
-    /// Ids that the index was asked for.
+    /// Ids looked up in the index.
     pub lookups: u64,
-    /// Packs put.
+    /// Packs uploaded.
     pub packs: u64,
-    /// Requests to the vault's store while it ran. Those of other jobs of the worker in this vault are among them.
+    /// Requests to the vault's store during the attempt, including those of the worker's other jobs in this vault.
     pub requests: Requests,
 }
 
 /// Requests to a store, by kind.
 ///
-/// Its JSON is a promise to programs, its order one to the coordinators' log, as that of [`Counts`].
+/// Its JSON is a stable interface. The coordinators' log relies on its field order, as for [`Counts`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Requests {
-    /// Puts.
+    /// Writes of objects.
     pub put: u64,
     /// Reads of objects or ranges.
     pub get: u64,
-    /// Questions for a length.
+    /// Requests for an object's length.
     pub head: u64,
     /// Listings.
     pub list: u64,
@@ -55,9 +55,9 @@ pub struct Requests {
 }
 
 impl AddAssign for Counts {
-    /// Adds what somebody else took for the same job. The log does so with numbers of workers, and none of them may stop a coordinator.
+    /// Adds other counts of the same job. It saturates, because the log adds workers' numbers, and an overflow must not crash a coordinator.
     fn add_assign(&mut self, other: Self) {
-        // All of them are named, so that none is forgotten.
+        // Destructure, so that no field is forgotten.
         let Self {
             bytes_read,
             bytes_new,
@@ -103,7 +103,7 @@ impl AddAssign for Requests {
 }
 
 impl Requests {
-    /// Those that were made since an earlier look at the same counters.
+    /// The requests made since an earlier snapshot of the same counters.
     #[must_use]
     pub fn since(self, before: Self) -> Self {
         Self {

@@ -1,7 +1,7 @@
-//! Small files and folders of their owner alone, which survive a loss of power.
+//! Small owner-only files and directories that survive a power loss.
 //!
-//! A new file is durable only when its bytes, its name and the names of all folders above it are. So whatever gives a
-//! name in a folder, or takes it, syncs that folder too.
+//! A new file is durable only when its bytes, its directory entry and the entries of all parent directories are.
+//! So every function that creates or removes an entry also syncs the directory.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -10,10 +10,7 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
-/// Makes a folder that only its owner may enter, and those that are missing above it.
-///
-/// # Errors
-/// What the system said; folders above that were made until then stay.
+/// Creates a directory and its missing parents with mode 0700. After an error, parents that were already created stay.
 pub fn make_folder(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -29,14 +26,11 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Writes a file in place of whatever has its name. After a cut the old file is there or the new one, and never a part
-/// of one.
-///
-/// The new file is written beside the old one, as `.NAME.new`. Callers hold a lock under which nobody else writes this
-/// name.
+/// Replaces a file atomically. After a crash, the old or the new file exists, never a partial one.
+/// The temporary file is `.NAME.new` in the same directory. Callers hold a lock that excludes other writers of this name.
 ///
 /// # Errors
-/// What the system said; the old file is then still there, or both are durable and only the name is not.
+/// After an error, either the old file is still there, or both contents are durable but the rename is not.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let beside = path.with_file_name(format!(".{name}.new"));
@@ -45,29 +39,23 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_folder_of(path)
 }
 
-/// Writes a file that is not in its place yet. Its bytes are durable when this returns, its name is not: see
-/// [`sync_folder`].
-///
-/// # Errors
-/// What the system said; a part of the file may be left.
+/// Writes a file that is renamed into place later. On return its bytes are durable, but its name is not: see [`sync_folder`].
+/// An error may leave a partial file.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // A crash may have left one. Others may be able to read that, or have it open.
+    // A crash may have left a file here. Others may be able to read it, or have it open.
     remove_if_there(path)?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()
 }
 
-/// Room behind a file's last byte. Without any, the buffer would grow to find the end.
+/// Spare capacity after a file's last byte. Without it, the buffer would grow to detect the end of the file.
 const BEHIND: usize = 64;
 
-/// Reads a small file completely, into memory that is cleared when dropped. None if the file has more than `most` bytes.
-///
-/// # Errors
-/// What the system said.
+/// Reads a small file into memory that is zeroed on drop. `None` if the file has more than `most` bytes.
 pub fn read(file: &File, most: usize) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
-    // With room for all of it from the start: a buffer that grows leaves copies behind that nobody clears. Clearing takes as long as the buffer is, so it is no
-    // longer than a file with a known length. Pipes and files of the kernel say 0.
+    // Allocate once, because a growing buffer leaves unzeroed copies behind. Zeroing costs time per byte, so use the file's length if known.
+    // Pipes and kernel files report the length 0.
     let room = match file.metadata()?.len() {
         0 => 2 * most,
         length => usize::try_from(length).unwrap_or(most).min(most) + BEHIND,
@@ -77,10 +65,7 @@ pub fn read(file: &File, most: usize) -> io::Result<Option<Zeroizing<Vec<u8>>>> 
     Ok((bytes.len() <= most).then_some(bytes))
 }
 
-/// Removes a file. One that is not there is removed already.
-///
-/// # Errors
-/// What the system said.
+/// Removes a file durably. A missing file is not an error.
 pub fn remove(path: &Path) -> io::Result<()> {
     if remove_if_there(path)? {
         sync_folder_of(path)?;
@@ -96,23 +81,17 @@ fn remove_if_there(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Makes the names in a folder durable.
-///
-/// # Errors
-/// What the system said.
+/// Syncs a directory, which makes its entries durable.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Makes the name of a file or folder durable.
-///
-/// # Errors
-/// What the system said.
+/// Syncs the parent directory, which makes the entry of `path` durable.
 pub fn sync_folder_of(path: &Path) -> io::Result<()> {
     sync_folder(folder_of(path))
 }
 
-/// The folder in which a path has its name.
+/// The parent directory of a path; `.` for a bare name.
 pub fn folder_of(path: &Path) -> &Path {
     match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,

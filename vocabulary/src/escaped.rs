@@ -1,6 +1,6 @@
-//! Names of files as people read them. A name is any bytes, and some are no text.
+//! Escapes file names for display. A name can be any bytes, not only UTF-8.
 
-/// Bytes that are no text, and those that a terminal could take as a command, are written as `\xNN`. A backslash is written as `\\`.
+/// Writes invalid UTF-8 and control characters as `\xNN`, and a backslash as `\\`.
 pub fn escaped(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     let hex = |text: &mut String, bytes: &[u8]| bytes.iter().for_each(|byte| text.push_str(&format!(r"\x{byte:02x}")));
@@ -17,7 +17,7 @@ pub fn escaped(bytes: &[u8]) -> String {
     text
 }
 
-/// The bytes of a name that [`escaped`] has written. A backslash that begins nothing known stays.
+/// Reverses [`escaped`]. A backslash that starts no known escape sequence is kept.
 pub fn unescaped(text: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

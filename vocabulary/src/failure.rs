@@ -1,43 +1,42 @@
-//! Kinds of failure, each named for what helps against it.
+//! Kinds of failure, each named for its remedy.
 //!
-//! Whoever decides about a failure reads its kind and never its text: retries, hints, exit codes, status codes, metrics.
+//! Retries, hints, exit codes, status codes and metrics depend on a failure's kind, never on its text.
 
 use std::io::{self, ErrorKind};
 
 use serde::{Deserialize, Serialize};
 
-/// What helps against a failure.
+/// The kind of a failure, by remedy.
 ///
-/// The coordinators' log stores a kind by its place in this list, so a new one is added at the end. Some kinds only ever end
-/// an attempt of a job: [`Self::Lost`] and [`Self::Cancelled`].
+/// The log stores a kind by its position in this list, so append new ones. [`Self::Lost`] and [`Self::Cancelled`] only ever end job attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Kind {
-    /// Trying again later: time-outs, throttling, answers that did not come.
+    /// A transient failure, such as a timeout, throttling or a lost answer. Retry later.
     Retry,
-    /// Asking for something else: the request cannot work as it is.
+    /// The request cannot work as it is. Change it.
     Invalid,
-    /// Having the thing that was asked for: it is not there.
+    /// The requested thing does not exist.
     Missing,
-    /// Repair: bytes are not what was written.
+    /// The bytes differ from those written, and need repair.
     Corrupt,
-    /// Waiting for somebody else, who holds it.
+    /// Another owner holds the resource. Wait for it.
     Fenced,
-    /// Making space.
+    /// Space is exhausted. Free some.
     Full,
-    /// Giving a permission or the right key.
+    /// A permission or the right key is missing.
     Denied,
-    /// Mending a defect of ours.
+    /// A defect in Tresor.
     Bug,
-    /// Another worker: the one that had the job stopped, or was not heard of any more.
+    /// The job's worker stopped or became unreachable. Another worker can run the job.
     Lost,
-    /// Nothing: somebody cancelled it.
+    /// The job was cancelled; no remedy is needed.
     Cancelled,
-    /// An upgrade: a newer version wrote it. This is never damage.
+    /// A newer version wrote the data, so upgrade. This is never damage.
     Unsupported,
 }
 
 impl Kind {
-    /// All of them, in their order.
+    /// All variants, in declaration order.
     pub const ALL: [Self; 11] = [
         Self::Retry,
         Self::Invalid,
@@ -52,7 +51,7 @@ impl Kind {
         Self::Unsupported,
     ];
 
-    /// Its word in messages, metrics and JSON.
+    /// Its name in messages, metrics and JSON.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Retry => "retry",
@@ -69,7 +68,7 @@ impl Kind {
         }
     }
 
-    /// The kind of a word. None for one of a later version.
+    /// Parses a name. `None` for an unknown one, such as that of a later version.
     pub fn of(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.word() == word)
     }

@@ -1,4 +1,4 @@
-//! Shows numbers and tables to people, and reads the times that they type.
+//! Formats numbers and tables for users, and parses the times that they type.
 
 use std::fmt::Write as _;
 
@@ -63,12 +63,12 @@ pub fn age(seconds: i64) -> String {
     }
 }
 
-/// A time as all output has it: RFC 3339, UTC, whole seconds.
+/// The time format of all output: RFC 3339, UTC, whole seconds.
 pub fn time(at: Timestamp) -> String {
     format!("{at:.0}")
 }
 
-/// A date or time that a person typed; a bare date means the end of that day in UTC.
+/// Parses a future date or time that a user typed. A bare date means the end of that day in UTC.
 pub fn parse_keep_until(text: &str, now: Timestamp) -> Result<String, String> {
     let until = match text.parse::<Timestamp>() {
         Ok(time) => time,
@@ -95,7 +95,7 @@ pub fn parse_keep_until(text: &str, now: Timestamp) -> Result<String, String> {
     Ok(time(until))
 }
 
-/// How long ago a time of the wire was, as [`age`]; the text itself when it is no time.
+/// The [`age`] of a timestamp from a wire message, or the text itself if it does not parse.
 pub fn ago(time: &str, now: Timestamp) -> String {
     match time.parse::<Timestamp>() {
         Ok(then) => age(now.duration_since(then).as_secs()),
@@ -103,7 +103,7 @@ pub fn ago(time: &str, now: Timestamp) -> String {
     }
 }
 
-/// Names and values, a pair a line; pairs without a value are left out.
+/// Formats names and values, one pair per line. Pairs without a value are left out.
 pub fn pairs(pairs: &[(&str, String)]) -> String {
     let shown = || pairs.iter().filter(|(_, value)| !value.is_empty());
     let width = shown().map(|(name, _)| name.chars().count()).max().unwrap_or(0) + 2;
@@ -113,14 +113,14 @@ pub fn pairs(pairs: &[(&str, String)]) -> String {
     lines.join("\n")
 }
 
-/// A table: two spaces between columns, numbers to the right where the heading starts with `>`.
+/// A table with two spaces between columns. A column is right-aligned if its heading starts with `>`.
 pub struct Table {
     columns: Vec<(String, bool)>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// One with these headings.
+    /// An empty table with these headings.
     pub fn new(headings: &[&str]) -> Self {
         let column = |heading: &&str| match heading.strip_prefix('>') {
             Some(heading) => (heading.to_owned(), true),
@@ -132,7 +132,7 @@ impl Table {
         }
     }
 
-    /// Adds a row. Control characters of a terminal are taken out: names come from others.
+    /// Adds a row. Control characters are replaced, because names are untrusted.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "rows are made for this, and a borrow would only be written at each call"
@@ -141,7 +141,7 @@ impl Table {
         self.line(&cells);
     }
 
-    /// As [`Self::row`], of a table whose columns are only known when it is made.
+    /// As [`Self::row`], for a table whose columns are known only at run time.
     pub fn line(&mut self, cells: &[String]) {
         assert_eq!(cells.len(), self.columns.len(), "a row has the columns of its table");
         self.rows.push(cells.iter().map(|cell| plain(cell)).collect());
@@ -176,7 +176,7 @@ impl Table {
     }
 }
 
-/// A store's URL without what stands before an `@` in its host part: somebody may have put a password there.
+/// A store's URL without the user info before `@`, which may contain a password.
 pub fn url(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else {
         return plain(url);
@@ -186,7 +186,7 @@ pub fn url(url: &str) -> String {
     plain(&format!("{scheme}://{host}{path}"))
 }
 
-/// A text without what a terminal could take as a command.
+/// Replaces control characters, which a terminal could interpret.
 pub fn plain(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { '\u{fffd}' } else { c })

@@ -1,15 +1,14 @@
-//! Names of vaults, items, points, jobs and nodes, wherever they are written: in objects of a vault, in the
-//! coordinators' log, in messages and on a screen.
+//! Ids of vaults, items, points, jobs and nodes, as used in vault objects, the coordinators' log, messages and output.
 //!
-//! Some names are 128 random bits, shown as 32 hexadecimal digits. Others are numbers. Jobs, sessions and epochs have the
-//! index of the log entry that made them, so no number is used twice and a later one is greater.
+//! Some ids are 128 random bits, shown as 32 hexadecimal digits. Others are numbers. Jobs, sessions and epochs use the
+//! index of the log entry that created them, so their numbers are unique and increasing.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A text or bytes that are not the name of what was asked for.
+/// Text or bytes that do not parse as the expected kind of id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not {what}")]
 pub struct ParseIdError {
@@ -32,7 +31,7 @@ impl ParseIdError {
 /// Fills an array from the operating system's random generator.
 ///
 /// # Panics
-/// When the operating system has no random numbers: nothing safe can be done without them.
+/// If the operating system cannot provide random numbers, because nothing is safe without them.
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the operating system gives random numbers");
@@ -83,15 +82,12 @@ macro_rules! drawn {
         pub struct $name(pub [u8; 16]);
 
         impl $name {
-            /// Draws a new one.
+            /// Generates a random id.
             pub fn random() -> Self {
                 Self(crate::seeded::id())
             }
 
-            /// Takes the bytes of one that was stored or travelled.
-            ///
-            /// # Errors
-            /// When there are not 16 of them.
+            /// Converts stored or received bytes. Fails unless there are exactly 16.
             pub fn from_slice(bytes: &[u8]) -> Result<Self, ParseIdError> {
                 bytes.try_into().map(Self).map_err(|_| ParseIdError::new($what, &hex(bytes)))
             }
@@ -146,19 +142,19 @@ macro_rules! counted {
 }
 
 drawn!(
-    /// A vault, for life.
+    /// A vault's id; it never changes.
     VaultId, "a vault id (32 hexadecimal digits)"
 );
 drawn!(
-    /// A policy.
+    /// A policy's id; distinct from its name.
     PolicyId, "a policy id (32 hexadecimal digits)"
 );
 drawn!(
-    /// An item: one protected machine.
+    /// The id of an item: one protected VM or set of disks.
     ItemId, "an item id (32 hexadecimal digits)"
 );
 drawn!(
-    /// A recovery point; drawn anew for each attempt.
+    /// A recovery point's id; each attempt generates a new one.
     PointId, "a point id (32 hexadecimal digits)"
 );
 drawn!(
@@ -166,15 +162,15 @@ drawn!(
     TokenId, "a token id (32 hexadecimal digits)"
 );
 drawn!(
-    /// One life of a worker's process. A later life ends the leases of earlier ones.
+    /// One incarnation of a worker process. A later incarnation ends the leases of earlier ones.
     Life, "the life of a worker (32 hexadecimal digits)"
 );
 counted!(
-    /// A coordinator, for the life of the cluster: a removed one's number is never given again.
+    /// A coordinator's number; it is never reused within a cluster.
     MemberId, "a number of a coordinator"
 );
 counted!(
-    /// A worker, for the life of the cluster: a removed one's number is never given again.
+    /// A worker's number; it is never reused within a cluster.
     WorkerId, "a number of a worker"
 );
 counted!(
@@ -182,7 +178,7 @@ counted!(
     JobId, "a job's number"
 );
 counted!(
-    /// A lease's fence: the log index that granted it. A later lease of a job has a greater one.
+    /// A lease's fencing token: the log index that granted it. A later lease of a job has a greater one.
     Epoch, "an epoch"
 );
 counted!(
@@ -190,12 +186,12 @@ counted!(
     SessionId, "a session's number"
 );
 
-/// A virtual machine, wherever it runs: its UUID, which libvirt keeps when the machine moves to another host.
+/// A VM's UUID, which libvirt keeps when the VM migrates to another host.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MachineId(pub [u8; 16]);
 
 impl MachineId {
-    /// Draws a new one, as RFC 9562 wants random ones.
+    /// Generates a random UUID (version 4, RFC 9562).
     pub fn random() -> Self {
         let mut bytes = random_bytes::<16>();
         bytes[6] = bytes[6] & 0x0f | 0x40;

@@ -1,4 +1,4 @@
-//! The text of a key file: the secret that opens a vault on a machine.
+//! The format of a key file, which holds the secret that opens a vault on a host.
 //!
 //! ```text
 //! # comments
@@ -33,12 +33,9 @@ pub fn write(vault: VaultId, key: &[u8; 32]) -> Zeroizing<String> {
     Zeroizing::new(format!("{COMMENT}{}check {check}\n", lines.as_str()))
 }
 
-/// The vault and the key in the text of a key file.
-///
-/// # Errors
-/// What is wrong, without any of the text.
+/// Parses a key file into the vault id and the key. An error never quotes the file's text.
 pub fn read(text: &str) -> Result<(VaultId, Zeroizing<[u8; 32]>), &'static str> {
-    // An empty line between the two characters that end one on Windows is passed over, too.
+    // Splitting CRLF yields an empty line, which is skipped like any other.
     let mut lines = text
         .split(['\n', '\r'])
         .map(str::trim)

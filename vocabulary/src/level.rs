@@ -1,31 +1,29 @@
-//! How closely a verify looks.
+//! Verify levels.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How closely a verify looks.
-///
-/// The coordinators' log stores a level by its place in this list.
+/// How thorough a verify is. The coordinators' log stores a level by its position in this list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Level {
-    /// All objects are there.
+    /// Checks that all objects exist.
     Names,
-    /// And have their lengths and checksums.
+    /// Also checks their lengths and checksums.
     Checks,
-    /// And open, and hold the chunks that they say.
+    /// Also decrypts them, and verifies their chunks.
     Contents,
     /// Every chunk of every recipe resolves; chunks are not read.
     Recipes,
-    /// All of it.
+    /// Runs all checks.
     All,
 }
 
 impl Level {
-    /// All of them, in their order.
+    /// All variants, in declaration order.
     pub const ALL: [Self; 5] = [Self::Names, Self::Checks, Self::Contents, Self::Recipes, Self::All];
 
-    /// Its word in messages, options and JSON.
+    /// Its name in messages, options and JSON.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Names => "names",
@@ -36,7 +34,7 @@ impl Level {
         }
     }
 
-    /// The level of a word. None for one of a later version.
+    /// Parses a name. `None` for an unknown one, such as that of a later version.
     pub fn of(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|level| level.word() == word)
     }
@@ -46,7 +44,7 @@ impl Level {
         matches!(self, Self::Checks | Self::Contents | Self::All)
     }
 
-    /// Whether it opens what it reads.
+    /// Whether it decrypts the objects that it reads.
     pub const fn opens(self) -> bool {
         matches!(self, Self::Contents | Self::All)
     }
@@ -56,7 +54,7 @@ impl Level {
         matches!(self, Self::Recipes | Self::All)
     }
 
-    /// Whether it can do nothing without keys.
+    /// Whether it requires the vault's keys.
     pub const fn needs_keys(self) -> bool {
         self.opens() || self.resolves()
     }

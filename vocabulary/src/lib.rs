@@ -1,31 +1,29 @@
-//! The product's vocabulary: words and habits that mean the same in every part of Tresor.
+//! Types and conventions that mean the same in every part of Tresor.
 //!
-//! `proto` and `storage` know nothing of each other, and the coordinator knows nothing of `storage`. All of them stand
-//! on this crate, so each of these things is defined once:
+//! `proto` and `storage` are independent, and the coordinator does not know `storage`. All depend on this crate, which defines these once:
 //!
-//! - [`ids`]: names of vaults, items, points, jobs and nodes, and their text;
-//! - [`address`]: where a process listens;
-//! - [`failure`]: kinds of failure, named for what helps;
-//! - [`level`]: how closely a verify looks;
+//! - [`ids`]: ids of vaults, items, points, jobs and nodes, and their text form;
+//! - [`address`]: network addresses;
+//! - [`failure`]: kinds of failure, named for their remedy;
+//! - [`level`]: verify levels;
 //! - [`consistency`]: how consistent a recovery point is;
-//! - [`counts`]: what an attempt of a job took;
+//! - [`counts`]: statistics of a job attempt;
 //! - [`causes`]: an error and its causes as one line;
-//! - [`key_file`]: the text of a key file;
-//! - [`durable`]: small files that survive a loss of power;
-//! - [`pauses`]: how long to wait before the next try;
-//! - [`shell`]: how a name is typed in a command;
+//! - [`key_file`]: the format of a key file;
+//! - [`durable`]: small files that survive a power loss;
+//! - [`pauses`]: exponential backoff with jitter;
+//! - [`shell`]: shell quoting;
 //! - [`targets`]: names of restored files;
-//! - [`escaped`]: names of files that are no text;
-//! - [`human`]: numbers, times and tables as people read them;
+//! - [`escaped`]: escaping of file names for display;
+//! - [`human`]: formatting of numbers, times and tables;
 //! - [`zone`]: time zones by their names;
 //! - [`seeded`]: random values that a test run can repeat;
 //! - [`row`]: a changed row of a replicated state machine;
-//! - [`rule`]: rules that tests take out, one at a time, to show that data are lost without them.
+//! - [`rule`]: safety rules that tests disable, one at a time, to show that data is lost without them.
 //!
-//! **What belongs here:** a word or a habit that two crates need of which neither may know the other, and that must not
-//! come to mean two things.
+//! **What belongs here:** a type or convention that two independent crates need, and that must mean the same in both.
 //!
-//! **What does not:** messages of the wire and their conversions (`proto`), the vault format (`storage`), decisions,
+//! **What does not:** wire messages and their conversions (`proto`), the vault format (`storage`), decisions,
 //! settings, and helpers that only save typing. This crate knows no runtime, network, store or database.
 //!
 //! # Example

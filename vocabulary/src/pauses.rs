@@ -1,4 +1,4 @@
-//! How long to wait before something that failed is tried again.
+//! Exponential backoff with jitter, for retries.
 //!
 //! The span of a pause doubles with each failure, up to a bound. The pause itself is drawn from the upper half of its
 //! span ("equal jitter": M. Brooker, Exponential Backoff And Jitter, 2015). So callers that failed together do not come
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::ids::random_bytes;
 
-/// How pauses grow.
+/// The bounds of an exponential backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pauses {
     /// The span after the first failure.
@@ -18,13 +18,13 @@ pub struct Pauses {
 }
 
 impl Pauses {
-    /// The longest pause after so many failures in a row.
+    /// The longest pause after this many consecutive failures.
     pub fn span(self, failures: u32) -> Duration {
         let doubled = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
         self.first.saturating_mul(doubled).min(self.longest)
     }
 
-    /// The pause after so many failures in a row. `random` chooses it between half of [`Self::span`] and all of it.
+    /// The pause after this many consecutive failures. `random` chooses it between half of [`Self::span`] and all of it.
     pub fn after(self, failures: u32, random: u64) -> Duration {
         let half = self.span(failures) / 2;
         let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
@@ -42,7 +42,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Nothing has failed yet.
+    /// Starts with no failures.
     pub const fn new(pauses: Pauses) -> Self {
         Self { pauses, failures: 0 }
     }
@@ -53,7 +53,7 @@ impl Backoff {
         self.pauses.after(self.failures, u64::from_le_bytes(random_bytes()))
     }
 
-    /// It worked: the next pause is a first one again.
+    /// Restarts from the first pause; call it after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

@@ -3,10 +3,10 @@
 /// A row of the state machine, changed or removed by an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowChange {
-    /// The machine's own numbering of its tables, below 255.
+    /// The state machine's own table number, below 255.
     pub table: u8,
     /// The row's key.
     pub key: Vec<u8>,
-    /// The row's content from now on; nothing removes it.
+    /// The row's new content; `None` removes the row.
     pub value: Option<Vec<u8>>,
 }

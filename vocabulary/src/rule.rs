@@ -1,9 +1,7 @@
-//! Rules without which Tresor loses data. Tests take one out, and show that data are lost then.
+//! Safety rules without which Tresor loses data. Mutation tests disable one, and show that data is then lost.
 //!
-//! The place that keeps a rule asks [`holds`]. Only the feature `mutations` can answer no, and only tests ask for that feature. Everywhere else the
-//! answer is a constant.
-//!
-//! [`without`] counts for one thread. So a test that uses it runs everything on one thread.
+//! Code that enforces a rule calls [`holds`]. It is constantly true without the feature `mutations`, which only tests enable.
+//! [`without`] applies to one thread, so a test that uses it runs everything on one thread.
 
 /// A rule of garbage collection, of replication between stores, or of the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,61 +10,61 @@ pub enum Rule {
     Good,
     /// Rule 1: that list is no older than the newest one when the session opened.
     Newer,
-    /// Rule 2: a session takes a leaf over only if its hints lead to where the session found the chunks.
+    /// Rule 2: a session inherits a leaf only if its hints lead to where the session found the chunks.
     Leaf,
     /// Rule 3: the log does not give up a point that a session follows.
     Pin,
-    /// Rule 4: a struck pack waits for all sessions that opened before the strike.
+    /// Rule 4: a condemned pack waits for all sessions that opened before it was condemned.
     Wait,
-    /// Rule 5: a pack goes only if nothing in it is needed, or all of that was moved.
+    /// Rule 5: a pack is deleted only if nothing in it is needed, or all needed pieces were moved.
     Mark,
-    /// Rule 5: marks serve a later cycle only if no point came since they began.
+    /// Rule 5: a later garbage collection run reuses marks only if no point was added since marking began.
     Reuse,
-    /// Rule 5: and only if nothing was moved.
+    /// Rule 5: marks are reused only if nothing was moved.
     Still,
-    /// Rule 6: marks follow `moved/`.
+    /// Rule 6: marking follows `moved/`.
     Follow,
-    /// Rule 7: a pack that the list lacks counts as struck by it.
+    /// Rule 7: a pack that the list lacks counts as condemned by it.
     Absent,
     /// Rule 8: a manifest that the log does not know becomes a point.
     Found,
-    /// Rule 8: the cycle then ends without a list.
+    /// Rule 8: a run that adopts such a manifest ends without a list.
     Taken,
     /// Rules 8 and 10: a manifest whose session had ended at the list's Begin does not become a point.
     Late,
-    /// Rule 9: marks look for another copy of what is damaged.
+    /// Rule 9: marking looks for another copy of damaged data.
     Damage,
-    /// Rule 9: a cycle during which damage is found ends without a list.
+    /// Rule 9: a run during which damage is found ends without a list.
     Hurt,
-    /// Rule 10: the holder looks at the claims between the list and the first delete.
+    /// Rule 10: the claim's holder checks the claims between writing the list and the first delete.
     Claim,
-    /// Rule 10: who takes a vault over goes by the newest list in it.
+    /// Rule 10: a cluster that takes a vault over uses the newest list in it.
     Adopt,
     /// Stores: a backup asks each store for the packs on which its point relies.
     Rely,
     /// Stores: its commit names these packs.
     Tell,
-    /// Stores: a point is whole only where its parent is.
+    /// Stores: a point is complete in a store only if its parent is.
     Parent,
-    /// Stores: packs of points that were given up are copied, too.
+    /// Stores: packs of points that were given up are replicated, too.
     Every,
-    /// Stores: after a pack was passed over, no point is shown before the store has worked off what came before the pack went.
+    /// Stores: after a copy job skipped a gone pack, the replica shows no point until it has replicated everything from before that deletion.
     Defer,
-    /// Stores: nothing is deleted before that either.
+    /// Stores: a replica deletes nothing until it has caught up with the list.
     Level,
-    /// Stores: a store gets what was moved before it deletes.
+    /// Stores: a replica receives the moved data before it deletes.
     Heirs,
-    /// Stores: manifests of points that were given up go before any pack.
+    /// Stores: manifests of points that were given up are deleted before any pack.
     Manifests,
     /// Stores: "not found" counts only when every store has said it.
     Absence,
     /// Stores: a pack that fails its checksum is never copied.
     Sum,
-    /// Stores: one that is in doubt shows nothing and keeps lists of packs from counting.
+    /// Stores: a store that needs resync shows no points, and keeps pack lists from becoming valid.
     Doubt,
-    /// Stores: whoever writes asks first for the newest pack that the log knows in each.
+    /// Stores: a writer first checks that each store still has the newest pack that the log knows there.
     Newest,
-    /// Stores: a cycle makes no list as long as only a store that does not answer has a point.
+    /// Stores: garbage collection makes no list while a point exists only in an unreachable store.
     Unseen,
     /// Log: a report counts only with the newest epoch of its job.
     Epoch,
@@ -85,7 +83,7 @@ pub enum Rule {
 }
 
 impl Rule {
-    /// All of them.
+    /// All variants, in declaration order.
     pub const ALL: [Self; 37] = [
         Self::Good,
         Self::Newer,
@@ -132,20 +130,20 @@ thread_local! {
     static MISSING: std::cell::Cell<Option<Rule>> = const { std::cell::Cell::new(None) };
 }
 
-/// Whether a rule is kept. Always, but in tests.
+/// Whether a rule is enforced: always, without the feature `mutations`.
 #[cfg(not(feature = "mutations"))]
 #[inline]
 pub const fn holds(_: Rule) -> bool {
     true
 }
 
-/// Whether a rule is kept in this thread.
+/// Whether a rule is enforced in this thread.
 #[cfg(feature = "mutations")]
 pub fn holds(rule: Rule) -> bool {
     MISSING.get() != Some(rule)
 }
 
-/// Runs something in this thread without a rule.
+/// Runs a closure with one rule disabled in this thread.
 #[cfg(feature = "mutations")]
 pub fn without<T>(rule: Rule, run: impl FnOnce() -> T) -> T {
     struct Restore(Option<Rule>);

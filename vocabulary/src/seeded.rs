@@ -5,7 +5,7 @@
 
 use crate::ids::random_bytes;
 
-/// Draws a key that decides where chunks end or what they are called. In tests, each process draws the same keys in the same order.
+/// Generates a key that determines chunk boundaries or chunk ids. In tests, each process gets the same keys in the same order.
 pub fn chunking_key() -> [u8; 32] {
     #[cfg(all(feature = "seeded", debug_assertions))]
     if let Some(key) = test_run::chunking_key() {
@@ -14,7 +14,7 @@ pub fn chunking_key() -> [u8; 32] {
     random_bytes()
 }
 
-/// Draws an id. Only a test's own process repeats its ids, because the programs that it starts need different ones.
+/// Generates an id. Only the test's own process repeats its ids, because its child processes need different ones.
 pub fn id<const N: usize>() -> [u8; N] {
     #[cfg(all(feature = "seeded", debug_assertions))]
     if let Some(id) = test_run::id() {

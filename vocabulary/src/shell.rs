@@ -1,8 +1,6 @@
-//! How a text is typed in a shell, for commands that the program advises.
-//!
-//! Items have the names of files, such as `Windows 10`. A command that names one is copied from a hint, and has to do then what the hint says.
+//! Shell quoting for suggested commands. Item names such as `Windows 10` come from files, and a command copied from a hint must still work.
 
-/// A text as one word of a command: in quotes, if a shell would take it for something else.
+/// Quotes a text as one shell word, if it needs quoting.
 pub fn word(text: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "/._-=:@+,".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {

@@ -1,18 +1,18 @@
-//! Names of the files and folders that restored disks get. Pure.
+//! File and directory names for restored disks. Pure.
 
-/// The folder of libvirt's pool `default`, where machines have their disks if nobody says otherwise.
+/// The directory of libvirt's `default` storage pool, the usual location of VM disks.
 pub const IMAGES: &str = "/var/lib/libvirt/images";
 
-/// Longest name of a file on every file system that matters, bytes.
+/// The longest file name, in bytes, that all relevant file systems allow.
 pub const NAME_MAX: usize = 255;
 
-/// The name of a folder for an item. Whoever named the item cannot leave the folder above with it.
+/// The directory name for an item, safe against path traversal.
 pub fn folder_name(item: &str) -> String {
     plain_name(item, 0, NAME_MAX)
 }
 
-/// A name of at most so many bytes that leads into no other folder: letters, digits and `-_+@ .` stay (except a dot in front), and everything else
-/// becomes `%XX`. Two names never become the same, if `at` tells them apart.
+/// A file name of at most `length_max` bytes, safe against path traversal. Letters, digits and `-_+@ .` stay, except a leading dot.
+/// Everything else becomes `%XX`. Different names never collide if their `at` differs.
 pub fn plain_name(name: &str, at: usize, length_max: usize) -> String {
     let mut plain = String::with_capacity(name.len() + 8);
     for (position, c) in name.chars().enumerate() {
@@ -30,7 +30,7 @@ pub fn plain_name(name: &str, at: usize, length_max: usize) -> String {
         plain.push('%');
     }
     if plain.len() > length_max {
-        // The names may differ only in the part that was cut off. The number keeps them apart.
+        // Names may differ only in the truncated part. The number keeps them distinct.
         let end = format!("%{at}");
         let mut length = length_max - end.len();
         while !plain.is_char_boundary(length) {

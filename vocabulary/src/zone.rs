@@ -1,7 +1,7 @@
 //! Finds time zones by their IANA names, and the moments when their clocks go forward.
 //!
-//! The machine's own database comes first, because administrators keep it up to date. The copy inside the program, if
-//! there is one, has the names that the machine lacks. Minimal systems have no database, or leave out the older names.
+//! The host's database comes first, because administrators keep it up to date. The bundled copy, if there is one,
+//! supplies the names that the host lacks. Minimal systems have no database, or leave out the older names.
 
 use std::sync::OnceLock;
 
@@ -20,15 +20,12 @@ pub struct UnknownZone {
 /// Longest name looked up; the longest in use has 32 characters.
 const NAME_MAX: usize = 64;
 
-/// Finds a time zone. Case does not matter; [`TimeZone::iana_name`] has the name as the database writes it.
-///
-/// # Errors
-/// When no zone has that name.
+/// Finds a time zone by name, ignoring case. [`TimeZone::iana_name`] gives the database's spelling.
 pub fn find(name: &str) -> Result<TimeZone, UnknownZone> {
     let unknown = || UnknownZone {
         name: name.chars().take(NAME_MAX).collect(),
     };
-    // The database also has files that are not zones of people. They would be found by a name that says nothing.
+    // The database also has files that are not real time zones, and a meaningless name could match one.
     let plain = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"/_+-".contains(&byte));
@@ -45,11 +42,11 @@ pub fn find(name: &str) -> Result<TimeZone, UnknownZone> {
     }
 }
 
-/// A text with its times as clocks in a time zone show them, with their offset: `2026-03-11T02:30:00+01:00`. On the wire they are in UTC, and end with `Z`.
-/// Where no zone is named they stay. Fractions of seconds keep their digits, so that columns stay even.
+/// Rewrites the UTC timestamps (ending in `Z`) in a text as local times with an offset: `2026-03-11T02:30:00+01:00`.
+/// Without a known zone they stay unchanged. Fractions of seconds keep their digits, so that columns stay aligned.
 pub fn in_zone(text: &str, zone: &str) -> String {
     let named = find(zone).ok().filter(|zone| zone.iana_name() != Some("UTC"));
-    // This machine may not know its own zone's name.
+    // This host may not know its own zone's name.
     let Some(zone) = named else { return text.to_owned() };
     let there = |word: &str| {
         let time = word.trim_matches(['(', ')', ',', ';', ':', '.']);
@@ -71,9 +68,8 @@ fn bundled() -> &'static TimeZoneDatabase {
     BUNDLED.get_or_init(TimeZoneDatabase::bundled)
 }
 
-/// The moment that a time on the wall clock means: the first one if the clock shows it twice, and the first moment after the gap if it never shows it.
-///
-/// `None` only at the ends of the years that can be counted.
+/// The instant of a wall-clock time: the first one if the time occurs twice, or the end of the gap if it is skipped.
+/// `None` only at the limits of the supported years.
 pub fn first_instant(zone: &TimeZone, wall: DateTime) -> Option<Timestamp> {
     match zone.to_ambiguous_timestamp(wall).offset() {
         AmbiguousOffset::Unambiguous { offset } => offset.to_timestamp(wall).ok(),

@@ -13,20 +13,20 @@ use crate::ids::PackId;
 use crate::keys::{Key, KeyError, Keyring};
 use crate::pack::{Footer, read_footer};
 
-/// An opened vault, shared by all that read and write it.
+/// An open vault, shared by all its readers and writers.
 pub struct Vault {
-    /// Its id.
+    /// The id from the vault's header.
     pub id: VaultId,
-    /// How its disks are cut.
+    /// The chunking profile for its disks.
     pub profile: Profile,
-    /// Its store, or all of its stores as one.
+    /// Its store, or one backend over all its replicas.
     pub backend: Arc<dyn Backend>,
-    /// Its keys, as far as they were given.
+    /// The keys that were unlocked; a key ring may lack some.
     pub keyring: Keyring,
-    /// The keys under which content is named.
+    /// The keys that compute content ids.
     pub ids: IdKeys,
     copies: Option<Arc<Copies>>,
-    /// The first loss that somebody met and worked around.
+    /// The first data loss that a caller met and worked around.
     loss: Arc<Mutex<Option<String>>>,
 }
 
@@ -40,7 +40,7 @@ impl std::fmt::Debug for Vault {
 }
 
 impl Vault {
-    /// Puts one together.
+    /// Creates a handle for a vault with one store.
     pub fn new(id: VaultId, profile: Profile, backend: Arc<dyn Backend>, keyring: Keyring) -> Self {
         let ids = IdKeys::new(&keyring);
         Self {
@@ -54,7 +54,7 @@ impl Vault {
         }
     }
 
-    /// The same vault in several stores.
+    /// The same vault, with all I/O going through the replica set `copies`.
     #[must_use]
     pub fn in_copies(self, copies: Arc<Copies>) -> Self {
         Self {
@@ -64,12 +64,12 @@ impl Vault {
         }
     }
 
-    /// Its stores, if it has several.
+    /// The replica set, if the vault has several stores.
     pub fn copies(&self) -> Option<&Arc<Copies>> {
         self.copies.as_ref()
     }
 
-    /// The same vault in one store alone.
+    /// The same vault, restricted to one store.
     #[must_use]
     pub fn in_store(&self, backend: Arc<dyn Backend>) -> Self {
         Self {
@@ -83,7 +83,7 @@ impl Vault {
         }
     }
 
-    /// Notes an error that its finder works around, if it means that the store has lost something.
+    /// Records an error that the caller works around, if it means that the store has lost data.
     pub fn note_loss(&self, object: &str, error: &crate::Error) {
         if error.is_lost() {
             let mut loss = self.loss.lock().unwrap_or_else(PoisonError::into_inner);
@@ -91,12 +91,12 @@ impl Vault {
         }
     }
 
-    /// Takes the first loss that was noted. The job reports it, so that a verify finds the harmed points.
+    /// Takes the first recorded loss. The job reports it, so that a verify finds the damaged points.
     pub fn take_loss(&self) -> Option<String> {
         self.loss.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// The same vault in its main store alone. There is everything that only one store has, and cycles delete there.
+    /// The same vault, restricted to its main store. That store has all unreplicated objects, and garbage collection deletes there.
     #[must_use]
     pub fn in_main(vault: &Arc<Self>) -> Arc<Self> {
         match &vault.copies {
@@ -105,7 +105,7 @@ impl Vault {
         }
     }
 
-    /// The store that has what cycles put. Only there something is missing for sure when it is not listed.
+    /// The store that garbage collection writes to. Only its listing proves that an object is missing.
     pub(crate) fn main_store(&self) -> &dyn Backend {
         match &self.copies {
             None => self.backend.as_ref(),
@@ -113,10 +113,8 @@ impl Vault {
         }
     }
 
-    /// Lists a large folder, of several stores one after the other. A name comes once for each store that has it. Returns whether all stores have answered.
-    ///
-    /// # Errors
-    /// When no store has.
+    /// Lists a large folder in each store in turn. `each` gets a name once per store that has it.
+    /// Returns whether all stores answered, and fails if none did.
     pub(crate) async fn list_each(&self, folder: &str, mut each: impl FnMut(Listed) + Send) -> Result<bool> {
         let stores: Vec<&dyn Backend> = match &self.copies {
             None => vec![self.backend.as_ref()],
@@ -139,10 +137,7 @@ impl Vault {
         }
     }
 
-    /// Reads a small object of at most `max` bytes, and opens it. If that fails with what one store has, the next one is asked.
-    ///
-    /// # Errors
-    /// Those of the stores and of `open`.
+    /// Reads a small object of at most `max` bytes, and opens it. If that fails with one store's copy, tries the next store.
     pub async fn read_small<T>(&self, name: &str, max: usize, open: impl Fn(&Bytes) -> Result<T> + Sync) -> Result<T> {
         let read = |backend: Arc<dyn Backend>| {
             let open = &open;
@@ -154,7 +149,7 @@ impl Vault {
         }
     }
 
-    /// Reads something of a pack, or of the frame at that offset. If one store has it damaged, the next one is asked. `bytes` is how much it has to send.
+    /// Reads from a pack, or from the frame at that offset. If one store's copy is damaged, tries the next. `bytes` is the transfer size.
     pub(crate) async fn read_sound<T, R>(
         &self,
         at: (PackId, Option<u32>),
@@ -171,11 +166,8 @@ impl Vault {
     }
 
     /// Reads a pack's footer as [`read_footer`] does, from the nearest store that has it undamaged.
-    ///
-    /// # Errors
-    /// Those of [`read_footer`].
     pub async fn footer(&self, pack: PackId, length: Option<u64>) -> Result<(u64, Footer, Bytes)> {
-        // A listing may have the length of a copy that was cut.
+        // A listing may report the length of a truncated copy.
         let length = length.filter(|_| self.copies.is_none());
         let read = |backend: Arc<dyn Backend>| async move {
             read_footer(backend.as_ref(), &self.keyring, self.id, pack, length).await
@@ -183,18 +175,12 @@ impl Vault {
         self.read_sound((pack, None), 0, read).await
     }
 
-    /// The cutter for its disks.
-    ///
-    /// # Errors
-    /// When the key ring may only read.
+    /// The chunker for its disks. Fails if the key ring is read-only.
     pub fn cutter(&self) -> Result<Cutter, KeyError> {
         Ok(Cutter::new(self.profile, self.cut_key()?))
     }
 
-    /// Takes fingerprints of segments.
-    ///
-    /// # Errors
-    /// When the key ring may only read.
+    /// The fingerprinter for segments. Fails if the key ring is read-only.
     pub fn fingerprinter(&self) -> Result<Fingerprinter, KeyError> {
         Ok(Fingerprinter::new(self.cut_key()?))
     }

@@ -1,14 +1,14 @@
-//! Makes vaults and opens them.
+//! Creates and opens vaults.
 //!
 //! After a crash at any step there is either no vault, or a complete one whose key is safe:
 //! 1. Check that there is no `vault.pb`.
 //! 2. Check that the store can do what a vault needs.
-//! 3. Put key revision 1, read it back, and open it with the secret of each slot. Callers have saved these secrets before.
-//!    At the same time, put the claim, and check that it ranks first.
-//! 4. Put `vault.pb`. Without it, the earlier objects mean nothing. A later try ignores them, because it draws another vault id.
+//! 3. Write key revision 1, read it back, and open it with the secret of each slot. Callers have saved these secrets before.
+//!    Concurrently, write the claim, and check that it ranks first.
+//! 4. Write `vault.pb`. Without it, the earlier objects mean nothing. A later attempt ignores them, because it draws another vault id.
 //!
-//! If two make a vault at the same place, the create-only put of `vault.pb` decides. If the store can overwrite
-//! objects, `vault.pb` is read back after a while. Whoever finds another one has lost, and removes their own objects.
+//! If two processes create a vault at the same URL, the create-only put of `vault.pb` decides. If the store can overwrite
+//! objects, `vault.pb` is read back after a delay. A process that finds another header has lost, and deletes its own objects.
 
 use std::time::Duration;
 
@@ -27,28 +27,28 @@ use crate::error::{Doing, Result};
 use crate::ids::{ClusterId, PartId, Writer};
 use crate::keys::{Draft, KeyError, Keyring, NewKeySlot, ObjectHash, Opened, Stamp, Unlock, first_revision};
 
-/// What a new vault shall be.
+/// The settings of a new vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewVault {
     /// The store's URL, without credentials.
     pub url: String,
     /// Its region label; may be empty.
     pub region: String,
-    /// The name of a profile.
+    /// The name of a chunking profile.
     pub profile: String,
-    /// How many copies.
+    /// Local or geo redundancy.
     pub redundancy: Redundancy,
     /// This host, for the claim.
     pub holder: String,
-    /// RFC 3339, UTC.
+    /// The creation time: RFC 3339, UTC.
     pub now: String,
     /// The program and its version.
     pub program: String,
-    /// How long to wait for rivals on a store without create-only puts; [`SETTLING`](super::claim::SETTLING) outside tests.
+    /// The wait for competing writers on a store without create-only puts; [`SETTLING`](super::claim::SETTLING) outside tests.
     pub settle: Duration,
 }
 
-/// A vault with its keys drawn and nothing in a store yet.
+/// A vault whose keys are generated, but which has no objects in a store yet.
 #[derive(Debug)]
 pub struct Prepared {
     spec: NewVault,
@@ -57,24 +57,24 @@ pub struct Prepared {
     slots: Vec<NewKeySlot>,
 }
 
-/// A vault just made.
+/// The result of creating a vault.
 #[derive(Debug)]
 pub struct Created {
-    /// What it is.
+    /// The content of `vault.pb`.
     pub header: Header,
     /// The BLAKE3 of `vault.pb`.
     pub header_hash: ObjectHash,
     /// Its keys, as read back.
     pub keys: Opened,
-    /// Our claim.
+    /// The vault's first claim, which this process holds.
     pub claim: ListedClaim,
-    /// What its store can do; worth a warning where it cannot do all.
+    /// The store's probed capabilities. A missing one deserves a warning.
     pub abilities: Abilities,
 }
 
 impl Prepared {
-    /// Draws keys for a vault whose id the caller has drawn. So another process can repeat an interrupted try. Of several tries under
-    /// one id, the one with `vault.pb` counts, and [`delete_strays`](super::revisions::delete_strays) removes what the others left.
+    /// Generates keys for a vault id that the caller chose, so another process can repeat an interrupted attempt. Of several attempts
+    /// under one id, the one that wrote `vault.pb` counts. [`delete_strays`](super::revisions::delete_strays) removes the others' leftovers.
     pub fn new(spec: NewVault, vault: VaultId) -> Self {
         Self {
             spec,
@@ -84,12 +84,12 @@ impl Prepared {
         }
     }
 
-    /// Adds a slot with all keys. Its secret must be durable before this call, or a person has it.
+    /// Adds a slot with all keys. Before this call, its secret must be durable or known to the user.
     pub fn add_slot(&mut self, name: &str, unlock: Unlock) {
         self.slots.push(NewKeySlot::full(name, unlock));
     }
 
-    /// Makes the vault. A large future: it is not on any hot path.
+    /// Creates the vault in the store. The future is large, but not on any hot path.
     ///
     /// # Errors
     /// [`VaultError::VaultExists`], [`VaultError::UnfitStore`], [`KeyError::Slot`] if there is no slot or a bad one, and errors of
@@ -101,7 +101,7 @@ impl Prepared {
             keyring,
             slots,
         } = self;
-        // The store may be far away, so it is asked all of this at once. Where a vault is, nothing else matters.
+        // The store may have high latency, so send these requests concurrently. An existing vault is reported before any other error.
         let (is_free, is_empty, abilities, claims) = join4(
             refuse_existing(backend, &spec.url),
             refuse_remains(backend, &spec.url),
@@ -170,7 +170,7 @@ impl Prepared {
             }),
             Err(error) => {
                 if matches!(error, crate::Error::Vault(VaultError::VaultExists(..))) {
-                    // The other header is there for good. Nobody used our objects, and their names contain our random cluster id.
+                    // The other header has won permanently. Our objects are unused, and their names contain our random cluster id.
                     let _ = backend.delete(&ours.object_name()).await;
                     let _ = backend.delete(&draft.object.name).await;
                 }
@@ -180,7 +180,7 @@ impl Prepared {
     }
 }
 
-/// Reads the header of the vault at a place; its BLAKE3.
+/// Reads the header of the vault at `url`. Returns it with its BLAKE3 hash.
 ///
 /// # Errors
 /// [`VaultError::NoVault`] when there is none, [`VaultError::HeaderGone`] if its data are left; those of the store and of [`Header::decode`].
@@ -197,10 +197,7 @@ pub async fn open_header(backend: &dyn Backend, url: &str) -> Result<(Header, Ob
     Ok((header, header_hash(&bytes)))
 }
 
-/// Whether a folder has an object of a vault. Foreign names do not count.
-///
-/// # Errors
-/// Those of the store.
+/// Whether a folder has an object of a vault. Unknown names do not count.
 pub async fn has_objects(backend: &dyn Backend, folder: &str) -> Result<bool> {
     let mut known = backend
         .list(folder)
@@ -208,7 +205,7 @@ pub async fn has_objects(backend: &dyn Backend, folder: &str) -> Result<bool> {
     Ok(known.try_next().await.doing(|| format!("list {folder}"))?.is_some())
 }
 
-/// Refuses a place without a header that has data of a vault. An expiry rule deletes the header first, because it is the oldest object.
+/// Refuses a store that has vault data but no header. A lifecycle rule deletes the header first, because it is the oldest object.
 async fn refuse_remains(backend: &dyn Backend, url: &str) -> Result<()> {
     match try_join(has_objects(backend, names::POINTS), has_objects(backend, names::PACKS)).await? {
         (false, false) => Ok(()),
@@ -224,7 +221,7 @@ async fn refuse_existing(backend: &dyn Backend, url: &str) -> Result<()> {
     }
 }
 
-/// Says which vault is at a place.
+/// Builds the error that names the existing vault at `url`.
 pub(crate) async fn exists(backend: &dyn Backend, url: &str) -> VaultError {
     let vault = match open_header(backend, url).await {
         Ok((header, _)) => header.vault.to_string(),
@@ -233,7 +230,7 @@ pub(crate) async fn exists(backend: &dyn Backend, url: &str) -> VaultError {
     VaultError::VaultExists(url.to_owned(), vault)
 }
 
-/// Finds out what a store can do. Refuses one that cannot hold a vault.
+/// Probes a store's capabilities. Refuses a store that cannot hold a vault.
 pub(crate) async fn fit(backend: &dyn Backend, url: &str) -> Result<Abilities> {
     let abilities = probe(backend)
         .await
@@ -270,7 +267,7 @@ async fn put_header(
     }
     match backend.create(names::HEADER, std::slice::from_ref(&bytes)).await {
         Ok(()) => {}
-        // This may be our own object, from a put that a wrapper repeated.
+        // This may be our own object, from a put that a wrapper retried.
         Err(BackendError::Exists(..)) => {}
         Err(error) => return Err(error).doing(|| format!("write the header of the vault at {url}")),
     }

@@ -1,6 +1,6 @@
-//! The header `vault.pb`. It describes the vault in readable form, and never changes.
+//! The header `vault.pb`. It describes the vault in plaintext, and never changes.
 //!
-//! Every key revision contains its BLAKE3 hash, covered by the MACs. So whoever opens the keys knows that the header belongs to the vault.
+//! Every key revision contains its BLAKE3 hash, covered by the MACs. So opening the keys also authenticates the header.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -16,7 +16,7 @@ use crate::stored;
 const FORMAT_VERSION: u32 = 1;
 const WHAT: &str = "vault header";
 
-/// How many copies of a vault there are.
+/// How a vault is replicated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Redundancy {
     /// In stores of one region, written before a backup is acknowledged.
@@ -26,7 +26,7 @@ pub enum Redundancy {
 }
 
 impl Redundancy {
-    /// The word in the header and for people.
+    /// The name used in the header and in output.
     pub fn word(self) -> &'static str {
         match self {
             Self::Local => "local",
@@ -35,34 +35,34 @@ impl Redundancy {
     }
 }
 
-/// One place for a vault's objects.
+/// A store, as the header records it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreEntry {
     /// URL without credentials.
     pub url: String,
     /// Region label; may be empty.
     pub region: String,
-    /// What the store was seen to do when the vault was made.
+    /// The capabilities probed when the vault was created.
     pub abilities: Abilities,
 }
 
-/// What a vault is.
+/// The decoded content of `vault.pb`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
-    /// The vault.
+    /// The vault's id.
     pub vault: VaultId,
-    /// How disks are cut: the name of a profile, for life.
+    /// The name of the chunking profile; it never changes.
     pub profile: String,
-    /// Where the vault was made.
+    /// The stores at creation time.
     pub stores: Vec<StoreEntry>,
-    /// How many copies.
+    /// Local or geo redundancy.
     pub redundancy: Redundancy,
     /// RFC 3339, UTC.
     pub created_at: String,
     /// The program and its version.
     pub created_by: String,
-    /// The cluster id that was drawn with the first claim. It is 0 in the header of an older program. Every try to make
-    /// a vault has another one. So none takes the header of another try with the same id and second for its own.
+    /// The cluster id drawn with the first claim; 0 in headers of older versions. It differs for every creation attempt.
+    /// So no attempt mistakes the header of another one with the same vault id and timestamp for its own.
     pub first_cluster: ClusterId,
 }
 
@@ -72,10 +72,7 @@ pub fn header_hash(bytes: &[u8]) -> ObjectHash {
 }
 
 impl Header {
-    /// The bytes of `vault.pb`.
-    ///
-    /// # Errors
-    /// When the header breaks a bound that its readers check.
+    /// Encodes `vault.pb`. Fails if the header exceeds a bound that its readers check.
     pub fn encode(&self) -> Result<Bytes, FormatError> {
         let bytes: Bytes = stored::VaultHeader {
             format_version: FORMAT_VERSION,
@@ -106,10 +103,7 @@ impl Header {
         Ok(bytes)
     }
 
-    /// Reads `vault.pb`.
-    ///
-    /// # Errors
-    /// [`FormatError::Unsupported`] for another version or a redundancy of a later one; others for what is no header.
+    /// Decodes `vault.pb`. An unknown version or redundancy gives [`FormatError::Unsupported`].
     pub fn decode(bytes: &Bytes) -> Result<Self, FormatError> {
         let malformed = |why| FormatError::Malformed(WHAT, why);
         FormatError::check_bound("vault header (bytes)", bytes.len(), HEADER_MAX)?;
@@ -172,7 +166,7 @@ impl Header {
     }
 }
 
-/// Text that will be shown: bounded, and nothing that moves a terminal's cursor.
+/// Checks text that will be displayed: it must be bounded and free of control characters.
 fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), FormatError> {
     FormatError::check_bound(what, text.len(), max)?;
     if text.chars().any(char::is_control) {
@@ -269,7 +263,7 @@ mod tests {
         let bytes = header().encode().unwrap();
         assert_eq!(Header::decode(&bytes).unwrap(), header());
         for length in 0..bytes.len() {
-            // A cut between two fields may decode; the hash in the key revisions tells.
+            // A header truncated between two fields may decode; the hash in the key revisions detects that.
             let cut = bytes.slice(..length);
             assert!(
                 Header::decode(&cut).is_err() || header_hash(&cut) != header_hash(&bytes),

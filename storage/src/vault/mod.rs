@@ -27,49 +27,49 @@ use tresor_vocabulary::failure::Kind;
 /// Why a vault cannot be used as asked.
 #[derive(Debug, thiserror::Error)]
 pub enum VaultError {
-    /// There is no vault at that place.
+    /// The store at this URL has no vault.
     #[error("there is no vault at {0}")]
     NoVault(String),
-    /// That place has manifests or packs, but no header.
+    /// The store has manifests or packs, but no header.
     #[error("the vault at {0} still has data, but its header vault.pb is gone")]
     HeaderGone(String),
-    /// There is one already in that store; its id.
+    /// The store already has a vault: the URL and the vault's id.
     #[error("there is already a vault ({1}) at {0}")]
     VaultExists(String, String),
     /// Our claim was outranked while we worked: the new holder's host, and when it claimed.
     #[error("{0} took the vault over at {1}")]
     TakenOver(String, String),
-    /// Our claim is not there any more, or the store does not list it.
+    /// Our claim was deleted, or the store does not list it.
     #[error("the store no longer lists our claim {0} on the vault")]
     ClaimGone(String),
-    /// More objects in a folder than there can be.
+    /// A folder has more objects than its bound allows.
     #[error("more than {1} objects in {0}")]
     TooMany(&'static str, usize),
-    /// The store cannot hold a vault: what it did.
+    /// The store cannot hold a vault: its URL and the reason.
     #[error("store {0} cannot hold a vault: {1}")]
     UnfitStore(String, String),
-    /// A thing of a vault ("point", "item", "disk") was named that is not there.
+    /// The named point, item or disk does not exist.
     #[error("there is no {0} {1}")]
     NotThere(&'static str, String),
-    /// More than one thing answers to a name, and what does.
+    /// A name has several matches; the last field lists them.
     #[error("{0} {1} is ambiguous: {2}")]
     Ambiguous(&'static str, String, String),
-    /// A name ("vault name", "item name", …) against the rules, and the rule that it breaks.
+    /// An invalid name: its kind ("vault name", "item name", …), the name, and the rule that it breaks.
     #[error("{0} {1:?}: {2}")]
     Name(&'static str, String, &'static str),
-    /// A put was answered "exists" by an object with other bytes.
+    /// A put found an existing object with different bytes.
     #[error("object {0} exists with different content")]
     Collision(String),
-    /// A folder of this machine for files that are soon deleted: which, what helps, and why.
+    /// A local directory for temporary files failed: its path, the error kind, and the cause.
     #[error("the folder {0} does not keep temporary files")]
     Temporary(String, Kind, #[source] std::io::Error),
-    /// A pack was on its way when its backup ended.
+    /// A pack was still uploading when its backup ended.
     #[error("the backup ended before it had stored its last packs")]
     Stopped,
 }
 
 impl VaultError {
-    /// Two URLs of a vault lead to one place.
+    /// The error for two URLs of a vault that refer to the same store.
     pub fn same_place(url: &str) -> Self {
         Self::UnfitStore(
             url.to_owned(),
@@ -77,7 +77,7 @@ impl VaultError {
         )
     }
 
-    /// What helps.
+    /// Classifies the error by its remedy.
     pub fn kind(&self) -> Kind {
         match self {
             Self::NoVault(..) | Self::HeaderGone(..) | Self::NotThere(..) => Kind::Missing,

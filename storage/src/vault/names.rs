@@ -1,4 +1,4 @@
-//! Makes the names of a vault's objects, and reads them in listings.
+//! Builds and parses the names of a vault's objects.
 
 use tresor_vocabulary::ids::{ItemId, PointId, hex, unhex};
 
@@ -21,14 +21,14 @@ pub const POINTS: &str = "points/";
 pub const CATALOGUE: &str = "catalog/";
 /// Folder of claims.
 pub const CLUSTER: &str = "cluster/";
-/// Folder of lists, which say which packs are good, struck or gone.
+/// Folder of pack lists, which say which packs are good, condemned or gone.
 pub const LISTS: &str = "lists/";
-/// Folder of objects that say where the needed pieces of gone packs are.
+/// Folder of objects that give the new locations of gone packs' needed pieces.
 pub const MOVED: &str = "moved/";
-/// Folder of papers: what one part of a cycle found out for the next ones.
+/// Folder of the results that one phase of a garbage collection run passes to later phases.
 pub const CYCLES: &str = "cycles/";
 
-/// Whether a vault has objects of such a name. Others belong to nobody.
+/// Whether this is a valid name for an object of a vault.
 pub fn is_known(name: &str) -> bool {
     name == HEADER
         || parse_pack(name).is_some()
@@ -51,7 +51,7 @@ pub fn pack(id: PackId) -> String {
     format!("{PACKS}{}/{id}", hex(&spread.as_bytes()[..1]))
 }
 
-/// Reads a pack's name; `None` for anything else, also for a pack under a wrong spread prefix.
+/// Parses a pack's name; `None` for anything else, including a pack under a wrong hash prefix.
 pub fn parse_pack(name: &str) -> Option<PackId> {
     let rest = name.strip_prefix(PACKS)?;
     let (_, id) = rest.split_once('/')?;
@@ -64,7 +64,7 @@ pub fn index_segment(id: PackId) -> String {
     format!("{INDEX}{id}")
 }
 
-/// Reads the name of an index segment.
+/// Parses the name of an index segment.
 pub fn parse_index_segment(name: &str) -> Option<PackId> {
     parse_numbered(name.strip_prefix(INDEX)?)
 }
@@ -86,7 +86,7 @@ pub fn checkpoint(id: CheckpointId, piece: u32) -> String {
     format!("{SLOTS}{id}-{piece:08x}")
 }
 
-/// Reads the name of a checkpoint's piece.
+/// Parses the name of a checkpoint's piece.
 pub fn parse_bitmap(name: &str) -> Option<(CheckpointId, u32)> {
     let (group, rest) = name.strip_prefix(SLOTS)?.split_once('/')?;
     let [group] = unhex::<1>(group)?;
@@ -108,7 +108,7 @@ pub fn point(item: ItemId, point: PointId) -> String {
     format!("{POINTS}{item}/{point}.pb")
 }
 
-/// Reads a manifest's name.
+/// Parses a manifest's name.
 pub fn parse_point(name: &str) -> Option<(ItemId, PointId)> {
     let (item, point) = name.strip_prefix(POINTS)?.strip_suffix(".pb")?.split_once('/')?;
     Some((item.parse().ok()?, point.parse().ok()?))
@@ -119,7 +119,7 @@ pub fn key_revision(revision: u32, writer: Writer) -> String {
     format!("{KEYS}{revision:08x}-{writer}.pb")
 }
 
-/// Reads a key revision's name.
+/// Parses a key revision's name.
 pub fn parse_key_revision(name: &str) -> Option<(u32, Writer)> {
     let (revision, writer) = name.strip_prefix(KEYS)?.strip_suffix(".pb")?.split_once('-')?;
     Some((unhex::<4>(revision).map(u32::from_be_bytes)?, writer.parse().ok()?))
@@ -130,7 +130,7 @@ pub fn claim(number: u64, cluster: ClusterId) -> String {
     format!("{CLUSTER}{number:016x}-{cluster}")
 }
 
-/// Reads a claim's name.
+/// Parses a claim's name.
 pub fn parse_claim(name: &str) -> Option<(u64, ClusterId)> {
     let (number, cluster) = name.strip_prefix(CLUSTER)?.split_once('-')?;
     Some((unhex::<8>(number).map(u64::from_be_bytes)?, cluster.parse().ok()?))
@@ -141,7 +141,7 @@ pub fn list(id: ListId) -> String {
     format!("{LISTS}{id}")
 }
 
-/// Reads a list's name.
+/// Parses a pack list's name.
 pub fn parse_list(name: &str) -> Option<ListId> {
     name.strip_prefix(LISTS)?.parse().ok()
 }
@@ -151,7 +151,7 @@ pub fn list_part(id: ListId, number: u16) -> String {
     format!("{}.{number:04x}", list(id))
 }
 
-/// Reads the name of a part of a list.
+/// Parses the name of a part of a pack list.
 pub fn parse_list_part(name: &str) -> Option<(ListId, u16)> {
     let (list, number) = name.split_once('.')?;
     Some((parse_list(list)?, unhex::<2>(number).map(u16::from_be_bytes)?))
@@ -162,12 +162,12 @@ pub fn moved(pack: PackId) -> String {
     format!("{MOVED}{pack}")
 }
 
-/// Reads the name of such an object.
+/// Parses the name of an object in `moved/`.
 pub fn parse_moved(name: &str) -> Option<PackId> {
     parse_numbered(name.strip_prefix(MOVED)?)
 }
 
-/// `cycles/<cluster>-<begin>-<session>/`: the papers of an attempt.
+/// `cycles/<cluster>-<begin>-<session>/`: the phase results of one garbage collection attempt.
 pub fn papers(of: ListId) -> String {
     format!("{CYCLES}{of}/")
 }
@@ -177,7 +177,7 @@ pub fn paper(of: ListId, piece: u32) -> String {
     format!("{}{piece:08x}", papers(of))
 }
 
-/// Reads a paper's name.
+/// Parses the name of a phase result.
 pub fn parse_paper(name: &str) -> Option<(ListId, u32)> {
     let (of, piece) = name.strip_prefix(CYCLES)?.split_once('/')?;
     Some((of.parse().ok()?, unhex::<4>(piece).map(u32::from_be_bytes)?))
@@ -193,14 +193,14 @@ pub fn catalogue_part(cluster: ClusterId, index: u64, number: u16) -> String {
     format!("{}.{number:04x}", catalogue(cluster, index))
 }
 
-/// Reads the name of a part of a catalogue.
+/// Parses the name of a part of a catalogue.
 pub fn parse_catalogue_part(name: &str) -> Option<(ClusterId, u64, u16)> {
     let (catalogue, number) = name.split_once('.')?;
     let (cluster, index) = parse_catalogue(catalogue)?;
     Some((cluster, index, unhex::<2>(number).map(u16::from_be_bytes)?))
 }
 
-/// Reads a catalogue's name.
+/// Parses a catalogue's name.
 pub fn parse_catalogue(name: &str) -> Option<(ClusterId, u64)> {
     let (cluster, index) = name.strip_prefix(CATALOGUE)?.split_once('-')?;
     Some((cluster.parse().ok()?, unhex::<8>(index).map(u64::from_be_bytes)?))

@@ -1,4 +1,4 @@
-//! Rules for names that people choose.
+//! Rules for names that users choose.
 
 use tresor_vocabulary::ids::is_name;
 
@@ -6,9 +6,6 @@ use super::VaultError;
 use crate::bounds::NAME_MAX;
 
 /// Checks a vault's name, by [`is_name`].
-///
-/// # Errors
-/// [`VaultError::Name`] with the rule.
 pub fn check_vault_name(name: &str) -> Result<(), VaultError> {
     check(
         is_name(name),
@@ -19,9 +16,6 @@ pub fn check_vault_name(name: &str) -> Result<(), VaultError> {
 }
 
 /// Checks an item's name: 1–255 bytes of UTF-8 without control characters.
-///
-/// # Errors
-/// [`VaultError::Name`] with the rule.
 pub fn check_item_name(name: &str) -> Result<(), VaultError> {
     check(
         is_plain(name),
@@ -32,9 +26,6 @@ pub fn check_item_name(name: &str) -> Result<(), VaultError> {
 }
 
 /// Checks a disk's name: 1–255 bytes of UTF-8 without control characters.
-///
-/// # Errors
-/// [`VaultError::Name`] with the rule.
 pub fn check_disk_name(name: &str) -> Result<(), VaultError> {
     check(
         is_plain(name),

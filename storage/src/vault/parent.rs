@@ -1,5 +1,4 @@
-//! Reads the recipe of a parent point for a new one, which leads to where everything is now. So whoever restores the new point does not have to find out what was
-//! moved.
+//! Reads a parent point's recipe for a new point, and updates the hints of moved pieces. So restoring the new point needs no lookups in `moved/`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,15 +16,15 @@ use crate::sweep::MovedPlaces;
 
 /// Nodes and leaves of parent points.
 ///
-/// ◆ It gives no other copy of a node than the one to which the parent leads. The hints of another copy may lead to packs that no cycle marks for the parent.
+/// ◆ It returns only the copy of a node that the parent references. Another copy's hints may lead to packs that no GC run marks for the parent.
 pub struct ParentNodes {
     reader: Arc<VaultReader>,
-    /// ◆ What the main store says, as cycles mark by it alone. Another store may still lead to where an earlier cycle moved something.
+    /// ◆ From the main store only, because GC marks by that store alone. Another store may still point to an earlier GC run's locations.
     moves: Arc<MovedPlaces>,
 }
 
 impl ParentNodes {
-    /// Reads with `reader`.
+    /// Reads nodes through `reader`.
     pub fn new(reader: Arc<VaultReader>) -> Self {
         let vault = reader.vault();
         let moves = match vault.copies() {
@@ -35,10 +34,10 @@ impl ParentNodes {
         Self { reader, moves }
     }
 
-    /// The new places of pieces, but the old ones where a store of the vault lacks the new pack.
+    /// The new locations of pieces, but the old ones where any store of the vault lacks the new pack.
     ///
-    /// ◆ A store may not have what was moved yet, and still have the old packs. The parent is whole there, and the new point would count as whole, too. But its hints
-    /// would lead to packs that this store lacks, and nothing there leads on. From an old place `moved/` leads on in every store that has let the old pack go.
+    /// ◆ A replica may still have the old packs, but not yet the new ones. The parent is complete there, so the new point would count as such.
+    /// But its hints would name packs that this store lacks, with no redirect. `moved/` redirects an old location wherever its pack was deleted.
     async fn in_all_stores(&self, old: &[Location], new: Vec<Location>) -> Vec<Location> {
         let Some(copies) = self.reader.vault().copies() else {
             return new;
@@ -60,8 +59,8 @@ impl NodeSource for ParentNodes {
         self.reader.same_node(id, hint).await
     }
 
-    /// ◆ A new recipe may lead to these places for what its parent needs. As long as its session is open, cycles mark what the parent needs, and they follow the same
-    /// way to these places.
+    /// ◆ A new recipe may use these locations for its parent's pieces. While its session is open, garbage collection marks the parent's pieces,
+    /// and follows the same redirects to these locations.
     async fn places_now(&self, hints: &[Location]) -> Option<Vec<Location>> {
         self.moves.list().await;
         if !hints.iter().any(|hint| self.moves.has_moved(hint.pack)) {
@@ -115,7 +114,7 @@ mod tests {
             let point = stage.back_up(session, &[1], None).await;
             places.push(point.attachments[0].hint);
         }
-        // An earlier cycle moved the piece to the second place, as the nearer store still says.
+        // An earlier GC run moved the piece to the second location, as the nearer store still says.
         let mut members = Vec::new();
         for (number, now) in (0..).zip(&places[1..]) {
             let store = Memory::new();

@@ -1,4 +1,4 @@
-//! Reads pieces of a vault by their hints. If a pack was let go, `moved/` leads on from there. If that does not help, the index finds the piece.
+//! Reads pieces of a vault by their hints. If a pack was garbage collected, follows the redirects in `moved/`, and then asks the index.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -25,22 +25,22 @@ use crate::seal::{FRAME_OVERHEAD, FrameHeader, FrameKind};
 use crate::sweep::MovedPlaces;
 use crate::vault::names;
 
-/// Plaintext of opened frames kept: leaves lie many to a frame and are read in order.
+/// Size of the cache of decrypted frames. A frame holds many leaves, and they are read in order.
 const FRAMES_KEPT_BYTES: usize = 16 << 20;
-/// Frames with so much plaintext are opened into buffers that were used before: the system needs five times as long to fill new memory. Smaller ones would keep more than
-/// they count.
+/// Frames with this much plaintext are decrypted into pooled buffers, because filling fresh memory takes five times as long.
+/// Smaller frames would hold more memory than the cache counts for them.
 const LARGE_FRAME: u32 = (FRAME_PLAIN_TARGET / 2) as u32;
-/// The longest of them: all but a few have this length.
+/// The size of a pooled buffer; it fits nearly all large frames.
 const FRAME_BUFFER: usize = FRAME_PLAIN_TARGET + 4096;
-/// Such buffers that wait for a frame.
+/// Idle buffers that the pool keeps.
 const FRAME_BUFFERS: usize = 4;
-/// Keys of packs kept.
+/// Size of the cache of pack keys, in packs.
 const PACK_KEYS_KEPT: usize = 4096;
 const _: () = assert!(RECIPE_NODE_MAX < FRAMES_KEPT_BYTES);
-/// A pack's header is read together with what begins so near: a request costs more than these bytes.
+/// A read that starts within this offset also fetches the pack's header, because a second request costs more than these bytes.
 const HEADER_NEAR: u64 = 64 << 10;
 
-/// Reads chunks and recipe nodes; everything it gives was checked by tag and by name.
+/// Reads chunks and recipe nodes. All returned data is verified by authentication tag and content id.
 pub struct VaultReader {
     vault: Arc<Vault>,
     index: Option<Arc<dyn ChunkIndex>>,
@@ -51,12 +51,12 @@ pub struct VaultReader {
 }
 
 impl VaultReader {
-    /// Makes a reader; without an index, hints and `moved/` are all it has.
+    /// Creates a reader. Without an index, it uses only hints and `moved/`.
     pub fn new(vault: Arc<Vault>, index: Option<Arc<dyn ChunkIndex>>) -> Self {
         Self::with_room(vault, index, FRAMES_KEPT_BYTES)
     }
 
-    /// As [`Self::new`], with memory for so many bytes of opened frames. Whoever reads one disk here and there needs more.
+    /// As [`Self::new`], with a frame cache of `frames` bytes. Random access to a disk needs a larger cache.
     pub fn with_room(vault: Arc<Vault>, index: Option<Arc<dyn ChunkIndex>>, frames: usize) -> Self {
         let moves = Arc::new(MovedPlaces::new(Arc::clone(&vault), None));
         Self {
@@ -69,32 +69,29 @@ impl VaultReader {
         }
     }
 
-    /// Another reader of the same vault, with memory for so many bytes of opened frames.
+    /// Another reader of the same vault, with its own frame cache of `frames` bytes.
     #[must_use]
     pub fn another_with_room(&self, frames: usize) -> Self {
         Self::with_room(Arc::clone(&self.vault), self.index.clone(), frames).led_by(Arc::clone(&self.moves))
     }
 
-    /// Lets it use what is known of moved pieces already.
+    /// Shares an existing cache of moved pieces' locations.
     #[must_use]
     pub fn led_by(self, moves: Arc<MovedPlaces>) -> Self {
         Self { moves, ..self }
     }
 
-    /// The vault.
+    /// The vault that it reads.
     pub fn vault(&self) -> &Arc<Vault> {
         &self.vault
     }
 
-    /// Where pieces of packs are that were let go.
+    /// The new locations of pieces from garbage-collected packs.
     pub fn moves(&self) -> &Arc<MovedPlaces> {
         &self.moves
     }
 
-    /// The keys of a pack: one small read, the first time.
-    ///
-    /// # Errors
-    /// Those of the store; named errors when the pack's header is not its own.
+    /// The keys of a pack; the first call costs one small read. Fails if the header belongs to another pack.
     pub async fn pack_keys(&self, pack: PackId) -> Result<Arc<PackKeys>> {
         let vault = &self.vault;
         let read = |backend: Arc<dyn Backend>| async move {
@@ -107,10 +104,7 @@ impl VaultReader {
         self.keys.get(pack, |_| 1, fetch).await
     }
 
-    /// A part of a pack, with the keys of the pack. If the keys are not known, and the part begins near them, one request gets both.
-    ///
-    /// # Errors
-    /// Those of the store; named errors when the pack's header is not its own.
+    /// Reads a byte range of a pack, with the pack's keys. If the keys are not cached and the range starts near the header, one request gets both.
     pub async fn part(&self, pack: PackId, part: Range<u64>) -> Result<(Arc<PackKeys>, Bytes)> {
         self.part_in(self.vault.backend.as_ref(), pack, part).await
     }
@@ -125,7 +119,7 @@ impl VaultReader {
         if let Some(keys) = self.keys.peek(pack) {
             return Ok((keys, backend.read_range(&name, part).await.doing(doing)?));
         }
-        // Nobody else waits for this read. If this store does not answer, the next one is asked for the same part.
+        // No other caller waits on this read. If this store does not answer, the next one is asked for the same range.
         let bytes = backend.read_range(&name, 0..part.end).await.doing(doing)?;
         let keys = PackKeys::from_header(&vault.keyring, vault.id, pack, &bytes).doing(doing)?;
         let fetched = || ready(Ok::<_, Error>(Arc::new(keys)));
@@ -133,10 +127,7 @@ impl VaultReader {
         Ok((keys, bytes.slice(part.start as usize..)))
     }
 
-    /// The opened frame at a location, from the cache if it was there.
-    ///
-    /// # Errors
-    /// Those of the store; named errors for damage.
+    /// The decrypted frame at a location, from the cache if possible.
     pub async fn frame(&self, kind: FrameKind, at: Location) -> Result<Arc<Pieces>> {
         let fetch = || async {
             if at.frame_length as usize > FRAME_CHUNKS_PLAIN_MAX + FRAME_OVERHEAD {
@@ -159,7 +150,7 @@ impl VaultReader {
         frame.doing(|| format!("read frame at {} of pack {}", at.frame_offset, at.pack))
     }
 
-    /// Reads the frames in which these leaves or nodes lie, all at once, and keeps them for whoever asks next. What cannot be read is met again then.
+    /// Prefetches the frames of these leaves or nodes into the cache, concurrently. Errors are ignored; the later read meets them again.
     pub async fn read_ahead(&self, hints: impl IntoIterator<Item = Location>) {
         let reads = hints.into_iter().map(|hint| async move {
             let at = match self.moves.has_moved(hint.pack) {
@@ -171,15 +162,15 @@ impl VaultReader {
         join_all(reads).await;
     }
 
-    /// A chunk, checked against its name.
+    /// Reads a chunk, and verifies it against its id.
     ///
     /// # Errors
-    /// When neither the hint nor `moved/` nor the index leads to it. If the index does not answer, this is no damage.
+    /// When neither the hint nor `moved/` nor the index leads to it. An unreachable index does not count as damage.
     pub async fn chunk(&self, id: ChunkId, hint: Location) -> Result<Bytes> {
         self.piece(FrameKind::Data, id, hint, true).await
     }
 
-    /// A node or leaf where the hint leads, also by `moved/`, and no other copy of it: that may have other hints.
+    /// Reads a node or leaf by its hint or `moved/`. Never uses another copy, because that may contain other hints.
     pub(super) async fn same_node(&self, id: ChunkId, hint: Location) -> Result<Bytes> {
         self.piece(FrameKind::Recipe, id, hint, false).await
     }
@@ -193,7 +184,7 @@ impl VaultReader {
     }
 
     async fn piece(&self, kind: FrameKind, id: ChunkId, hint: Location, may_find: bool) -> Result<Bytes> {
-        // Such a pack is gone, or goes soon.
+        // This pack is deleted, or soon will be.
         if self.moves.has_moved(hint.pack) {
             let moved = async { self.piece_at(kind, id, self.moves.resolve(hint).await?).await };
             match moved.await {
@@ -208,7 +199,7 @@ impl VaultReader {
         let (mut at, mut tried) = (hint, BTreeSet::from([hint]));
         loop {
             let next = match self.moves.next(at).await {
-                // A damaged object leads nowhere.
+                // A damaged object in `moved/` gives no redirect.
                 Err(error) if may_be_elsewhere(&error) => {
                     lost = weightier(lost, error);
                     None
@@ -218,7 +209,7 @@ impl VaultReader {
             let Some(next) = next.filter(|next| tried.insert(*next)) else {
                 break;
             };
-            // Other packs were moved, too. Their pieces are then read where they are now, without a request that fails.
+            // Other packs were moved, too. Listing them now avoids a failed request for each of their pieces.
             self.moves.list().await;
             match self.piece_at(kind, id, next).await {
                 Err(error) if may_be_elsewhere(&error) => lost = weightier(lost, error),
@@ -236,15 +227,12 @@ impl VaultReader {
         }
     }
 
-    /// Where the index has a piece.
-    ///
-    /// # Errors
-    /// ◆ If the index may say so later. Until then nobody may take the piece for lost.
+    /// Looks a piece up in the index. ◆ Fails if the index may answer later. Until then, the piece must not count as lost.
     async fn find(&self, id: ChunkId) -> Result<Option<Location>> {
         let Some(index) = &self.index else { return Ok(None) };
         match index.locate(&[id]).await {
             Ok(found) => Ok(found.into_iter().next().flatten()),
-            // It never will: somebody has to make it again.
+            // The index will never answer; it has to be rebuilt.
             Err(error) if matches!(error.kind(), Kind::Corrupt | Kind::Fenced) => {
                 tracing::warn!(error = chain(&error), "cannot look for a piece in the index");
                 Ok(None)
@@ -254,12 +242,12 @@ impl VaultReader {
     }
 }
 
-/// Whether another place may have a piece. A store that does not answer is no reason to give up before all places were tried.
+/// Whether another location may have the piece. An unreachable store is no reason to give up before all locations were tried.
 fn may_be_elsewhere(error: &Error) -> bool {
     error.is_lost() || error.is_unseen()
 }
 
-/// Of two places that did not help, the error to tell: the first one, unless only the second one says that somebody who is away may have the piece.
+/// Chooses the error to report: the first, unless only the second says that an unreachable store or index may have the piece.
 fn weightier(first: Error, second: Error) -> Error {
     match second.is_unseen() && !first.is_unseen() {
         true => second,
@@ -267,10 +255,7 @@ fn weightier(first: Error, second: Error) -> Error {
     }
 }
 
-/// Opens a frame of pieces and checks that it is of that kind.
-///
-/// # Errors
-/// Named errors for damage.
+/// Decrypts a frame of pieces, and checks that it is of this kind.
 pub fn open_pieces(keys: &PackKeys, kind: FrameKind, frame: &[u8]) -> Result<Pieces> {
     let (header, plain) = keys.seal.open(frame)?;
     checked_pieces(kind, frame, header, plain.into())
@@ -289,10 +274,7 @@ fn checked_pieces(kind: FrameKind, frame: &[u8], header: FrameHeader, plain: Byt
     Ok(Pieces::parse(kind, plain)?)
 }
 
-/// Checks a chunk against its name.
-///
-/// # Errors
-/// [`FormatError::Mismatch`].
+/// Verifies a chunk against its id; fails with [`FormatError::Mismatch`].
 pub fn check_chunk(vault: &Vault, id: ChunkId, plain: &[u8]) -> Result<(), FormatError> {
     FormatError::check_same("name of chunk", &id, &vault.ids.chunk(plain))
 }

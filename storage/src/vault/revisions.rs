@@ -14,24 +14,21 @@ use crate::keys::{
 };
 use crate::tasks::finished;
 
-/// Names of `keys/` that are listed at all.
+/// The most names that a listing of `keys/` may have.
 const NAMES_MAX: usize = 4096;
-/// How often a listing is repeated when a listed revision is gone at reading.
+/// How often `keys/` is listed if a listed revision disappears before it is read.
 const LISTINGS_MAX: u32 = 3;
 
 /// The objects in `keys/`, the newest first, and objects there that are not revisions.
 #[derive(Debug, Clone, Default)]
 pub struct Revisions {
-    /// What may be revisions.
+    /// Objects named like revisions; not validated yet.
     pub objects: Vec<RevisionObject>,
-    /// What is not.
+    /// Objects skipped for their name, size or number.
     pub ignored: Vec<Ignored>,
 }
 
-/// Reads the objects of `keys/`: normally one.
-///
-/// # Errors
-/// Those of the store; [`VaultError::TooMany`].
+/// Reads the objects of `keys/`, normally one. Fails with [`VaultError::TooMany`] if the listing is too long.
 pub async fn read_revisions(backend: &dyn Backend) -> Result<Revisions> {
     let mut listings = 0;
     'list: loop {
@@ -76,10 +73,7 @@ pub async fn read_revisions(backend: &dyn Backend) -> Result<Revisions> {
     }
 }
 
-/// Opens the keys of a vault. A passphrase is hashed on a thread for blocking work.
-///
-/// # Errors
-/// Those of the store and of [`open_revisions`].
+/// Opens the keys of a vault. A passphrase is hashed on a blocking thread.
 pub async fn open_keys(
     backend: &dyn Backend,
     vault: VaultId,
@@ -90,9 +84,6 @@ pub async fn open_keys(
 }
 
 /// As [`open_keys`], from revisions that were read already.
-///
-/// # Errors
-/// Those of [`open_revisions`].
 pub async fn open_keys_in(
     revisions: Revisions,
     vault: VaultId,
@@ -107,10 +98,7 @@ pub async fn open_keys_in(
     Ok(opened)
 }
 
-/// Makes the next revision, and writes nothing. `proof` must open a slot of it: so nobody writes a revision whose new secret does not fit.
-///
-/// # Errors
-/// Those of [`Opened::change`], and [`KeyError::Wrong`] if `proof` does not open the revision.
+/// Drafts the next revision without writing it. Fails with [`KeyError::Wrong`] unless `proof` opens it, so no revision has a wrong new secret.
 pub async fn draft_change(opened: &Opened, stamp: &Stamp, proof: &Unlock, change: &Change) -> Result<RevisionObject> {
     let (opened, stamp, proof, change) = (opened.clone(), stamp.clone(), proof.clone(), change.clone());
     let draft = blocking(move || {
@@ -121,10 +109,10 @@ pub async fn draft_change(opened: &Opened, stamp: &Stamp, proof: &Unlock, change
     draft.await.doing(|| String::from("change the keys"))
 }
 
-/// Writes a revision that [`draft_change`] made, and then deletes those that it contains. `unlock` opens the vault as it is now.
+/// Writes a revision from [`draft_change`], and then deletes the revisions that it supersedes. `unlock` opens the vault as it is now.
 ///
-/// Old revisions go only when the new one was read back and our claim still stands. So after an interruption the store has the
-/// old revision, or the new one, or both. If it has both, the new one counts.
+/// Old revisions are deleted only after the new one was read back and our claim was checked again. So after an interruption the store
+/// has the old revision, the new one, or both. If it has both, the new one counts.
 ///
 /// # Errors
 /// Errors of the store and of [`Opened::check_next`], and [`VaultError::TakenOver`]. In the last case the revision may exist, and no pack may use its keys.
@@ -149,10 +137,7 @@ pub async fn put_change(
     delete_superseded(backend, &revision).await
 }
 
-/// Puts a revision, reads it back and unwraps it: only then may anything use its keys.
-///
-/// # Errors
-/// Those of the store; [`KeyError`] when what reads back does not open.
+/// Writes a revision, reads it back and unwraps it. Only then may its keys be used.
 pub async fn store_revision(backend: &dyn Backend, draft: &Draft, proof: &Unlock) -> Result<Opened> {
     let name = &draft.object.name;
     put_whole(backend, name, draft.object.bytes.clone(), KEY_REVISION_MAX).await?;
@@ -165,11 +150,8 @@ pub async fn store_revision(backend: &dyn Backend, draft: &Draft, proof: &Unlock
     checked.doing(|| format!("check {name} after it was written"))
 }
 
-/// Deletes the revisions that the current one contains. After that the old secrets open nothing. If the store keeps all
-/// objects for a time, they cannot be deleted yet. The log says so, and the change of the keys still counts.
-///
-/// # Errors
-/// Errors of the store, except refusals. What is left is deleted the next time.
+/// Deletes superseded revisions, so that old secrets open nothing. If an immutable store refuses, logs a warning; the key change still counts.
+/// Leftovers are deleted the next time.
 pub(crate) async fn delete_superseded(backend: &dyn Backend, current: &Revision) -> Result<()> {
     let revisions = read_revisions(backend).await?;
     for name in &current.superseded(&revisions.objects) {
@@ -185,7 +167,7 @@ pub(crate) async fn delete_superseded(backend: &dyn Backend, current: &Revision)
     Ok(())
 }
 
-/// Deletes the revisions of makings under the vault's id that lost ([`Opened::strays`]). They count nowhere, so what is left stays without harm.
+/// Deletes the revisions of losing attempts to create this vault ([`Opened::strays`]). They are never used, so leftovers are harmless.
 pub async fn delete_strays(backend: &dyn Backend, opened: &Opened) {
     for name in &opened.strays {
         if let Err(error) = backend.delete(name).await {
@@ -194,7 +176,7 @@ pub async fn delete_strays(backend: &dyn Backend, opened: &Opened) {
     }
 }
 
-/// Runs what may hash a passphrase where it holds up nobody.
+/// Runs work that may hash a passphrase on a blocking thread.
 pub(super) async fn blocking<T: Send + 'static>(
     act: impl FnOnce() -> Result<T, KeyError> + Send + 'static,
 ) -> Result<T, KeyError> {

@@ -1,4 +1,4 @@
-//! Packs on their way to the store.
+//! Pack uploads in flight.
 //!
 //! Later backups can use a pack when the index has its pieces. If a backup stopped between the put and the index, nobody
 //! would find the pack, although it costs space. So a backup that stops lets its uploads finish, for a limited time.
@@ -13,7 +13,7 @@ use super::VaultError;
 use crate::error::Result;
 use tracing::Instrument as _;
 
-/// Puts that outlive who began them, until they are settled or the last handle is dropped.
+/// Uploads that outlive their writer, until they are settled or the last handle is dropped.
 #[derive(Debug, Default)]
 pub struct Uploads {
     running: TaskTracker,
@@ -21,7 +21,7 @@ pub struct Uploads {
 }
 
 impl Uploads {
-    /// Begins a put. [`VaultError::Stopped`] when it was ended before it came through.
+    /// Starts an upload. It fails with [`VaultError::Stopped`] if it is cancelled before it completes.
     pub(super) fn spawn<T: Send + 'static>(
         &self,
         put: impl Future<Output = Result<T>> + Send + 'static,
@@ -31,7 +31,7 @@ impl Uploads {
             .spawn(async move { put.await.unwrap_or_else(|| Err(VaultError::Stopped.into())) }.in_current_span())
     }
 
-    /// Waits, no longer than `patience`, for the puts that are under way, and ends the others. No put goes on when this returns, and none begins.
+    /// Waits up to `patience` for running uploads, then cancels the rest. After this returns, no upload runs or starts.
     pub async fn settle(&self, patience: Duration) {
         self.running.close();
         if tokio::time::timeout(patience, self.running.wait()).await.is_err() {

@@ -1,7 +1,7 @@
 //! Writes packs: takes frames, and makes durable packs with index entries.
 //!
-//! Everything relies on this order. A pack is put durably, and its trailer is read back. Then the index gets its pieces, durably. Only then may others
-//! hear that they are known. Index segments follow the packs that they list. Before the commit of a manifest, the caller calls [`PackWriter::finish`].
+//! Everything relies on this order. A pack is written durably, and its trailer is read back. Then its pieces are indexed durably. Only then may
+//! others learn that they are stored. Index segments follow the packs that they list. Call [`PackWriter::finish`] before committing a manifest.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,27 +28,27 @@ use crate::seal::{Compressed, FrameKind, ObjectKind, compress, seal_object};
 use crate::tasks::finished;
 use crate::vault::VaultError;
 
-/// What a session wrote.
+/// Totals of a session's writes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Written {
-    /// Packs put.
+    /// Packs uploaded.
     pub packs: u64,
-    /// Index segments put.
+    /// Index segments uploaded.
     pub index_segments: u64,
     /// Bytes of both.
     pub bytes: u64,
     /// Name of the last index segment.
     pub last_segment: Option<String>,
-    /// Packs whose pieces the index did not accept. Later backups may store these pieces again. Nothing else is harmed.
+    /// Packs whose pieces the index did not accept. The only effect is that later backups may store these pieces again.
     pub packs_not_indexed: u64,
-    /// Ids of the packs that the index took.
+    /// The number of piece ids that the index accepted.
     pub ids_indexed: u64,
 }
 
 /// How the store keeps up with a writer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// As many packs are being put as may be at once: the next full one has to wait.
+    /// All upload slots are busy, so the next full pack has to wait.
     pub is_behind: bool,
     /// How long the last pack took to become durable. Zero before the first one.
     pub put_time: Duration,
@@ -74,9 +74,9 @@ pub struct PackWriter {
     open: Option<PackBuilder>,
     /// Threads that encrypt batches of the open pack.
     sealing: JoinSet<()>,
-    /// How many packs are put at once.
+    /// The limit on concurrent uploads.
     puts_max: usize,
-    /// Packs being filled or put.
+    /// Buffers for packs being filled or uploaded.
     buffers: Arc<Pool<BytesMut>>,
     uploads: Arc<Uploads>,
     putting: FuturesUnordered<JoinHandle<Result<StoredPack>>>,
@@ -87,7 +87,7 @@ pub struct PackWriter {
 }
 
 impl PackWriter {
-    /// Begins writing as `writer`, whose part nobody else has.
+    /// Starts writing as `writer`, whose part id must be unique.
     pub fn new(vault: Arc<Vault>, index: Arc<dyn ChunkIndex>, session: IndexSession, writer: Writer) -> Self {
         Self {
             vault,
@@ -109,7 +109,7 @@ impl PackWriter {
         }
     }
 
-    /// Puts one pack at a time while the next one is filled. This takes a third less memory, for whoever is in no hurry.
+    /// Uploads one pack at a time while the next is filled. This is slower, but takes a third less memory.
     #[must_use]
     pub fn one_by_one(self) -> Self {
         Self {
@@ -119,14 +119,14 @@ impl PackWriter {
         }
     }
 
-    /// Lets running puts finish under `uploads` if the writer is dropped. Otherwise they end with the writer.
+    /// Lets running uploads finish under `uploads` if the writer is dropped. Otherwise they are cancelled with the writer.
     #[must_use]
     pub fn with_uploads(mut self, uploads: Arc<Uploads>) -> Self {
         self.uploads = uploads;
         self
     }
 
-    /// Who writes.
+    /// The writer id in the names of its packs.
     pub fn writer(&self) -> Writer {
         self.writer
     }
@@ -139,10 +139,7 @@ impl PackWriter {
         }
     }
 
-    /// Places a frame in the open pack, which is put in the background when it is full. Waits while too many packs are being put.
-    ///
-    /// # Errors
-    /// Those of packs put meanwhile.
+    /// Adds a frame to the open pack, which is uploaded in the background when full. Waits while too many uploads run, and reports their errors.
     pub async fn place(
         &mut self,
         kind: FrameKind,
@@ -167,10 +164,7 @@ impl PackWriter {
         Ok(placed)
     }
 
-    /// Puts the pack that is being filled, in the background, however little is in it: others wait for what it holds.
-    ///
-    /// # Errors
-    /// Those of packs put meanwhile.
+    /// Starts uploading the open pack, however small, because others wait for its pieces. Reports errors of earlier uploads.
     pub async fn put_pack(&mut self) -> Result<()> {
         self.close_pack().await
     }
@@ -185,7 +179,7 @@ impl PackWriter {
         while let Some(ended) = self.sealing.join_next().await {
             finished(ended).ok_or(VaultError::Stopped)?;
         }
-        // Only now: if a caller gives up during these waits, the pack must stay, because leaves name its frames.
+        // Take the pack only now. If the caller cancels during the waits above, the pack must stay, because leaves reference its frames.
         let pack = self.open.take().expect("it was there before the waits").finish()?;
         let (vault, index, session) = (Arc::clone(&self.vault), Arc::clone(&self.index), self.session);
         let buffers = Arc::clone(&self.buffers);
@@ -223,10 +217,7 @@ impl PackWriter {
         Ok(())
     }
 
-    /// Ids whose packs are durable and indexed since the last call: from now on the index answers for them.
-    ///
-    /// # Errors
-    /// Those of packs put meanwhile.
+    /// Takes the ids whose packs became durable and indexed since the last call. Reports errors of finished uploads.
     pub async fn take_settled(&mut self) -> Result<Vec<ChunkId>> {
         while let Some(Some(ended)) = self.putting.next().now_or_never() {
             self.settle(ended_put(ended)?).await?;
@@ -234,7 +225,7 @@ impl PackWriter {
         Ok(std::mem::take(&mut self.settled))
     }
 
-    /// What was written so far, packs that are being put left out.
+    /// The totals so far, without packs that are still uploading.
     pub fn written(&self) -> &Written {
         &self.written
     }
@@ -267,10 +258,10 @@ impl PackWriter {
         Ok(())
     }
 
-    /// Puts the rest, and waits for everything. When this returns, every frame is durable, and the index and the segments know it.
+    /// Uploads the rest, and waits for all uploads. When this returns, every frame is durable, and the index and the index segments know it.
     ///
     /// # Errors
-    /// The first thing that failed; nothing may then be committed.
+    /// The first failure; nothing may then be committed.
     pub async fn finish(mut self) -> Result<Written> {
         self.close_pack().await?;
         while !self.putting.is_empty() {
@@ -283,7 +274,7 @@ impl PackWriter {
     }
 }
 
-/// What came of a put; a panic goes on in who waits for it.
+/// The result of an upload task; resumes its panic in the caller.
 fn ended_put(ended: std::result::Result<Result<StoredPack>, tokio::task::JoinError>) -> Result<StoredPack> {
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
@@ -304,7 +295,7 @@ async fn put_pack(
         Err(BackendError::Exists(name)) => return Err(VaultError::Collision(name)).doing(doing),
         Err(error) => return Err(error).doing(doing),
     }
-    // This finds a store that lost or shortened what it acknowledged, before a manifest relies on it. Several stores have read theirs back already.
+    // Detect a store that lost or truncated an acknowledged write, before a manifest relies on it. A replica set has already read back.
     if vault.copies().is_none() {
         let end = length - TRAILER as u64;
         let back = vault.backend.read_range(&pack.name, end..length).await.doing(doing)?;

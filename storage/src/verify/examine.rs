@@ -12,32 +12,30 @@ use crate::recipe::{Leaf, Node};
 use crate::seal::{FrameHeader, FrameKind, OBJECT_HEADER, ObjectHeader, ObjectKind};
 use crate::vault::{Vault, open_pieces};
 
-/// How many places that only look like a frame are tried before the search for the next frame ends. Each costs a
-/// checksum over at most a few MiB. So a pack that looks like frames everywhere takes limited time.
+/// How many false frame headers are tried before resynchronisation stops. Each costs a checksum over at most a few MiB.
+/// This bounds the time for a pack full of false headers.
 const RESYNC_TRIES: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
     /// Checksums. Keys, when there are any, only help to say which frames are damaged.
     Checks,
-    /// Every frame is opened and every piece is named again.
+    /// Every frame is decrypted, and every piece's id is recomputed.
     Contents,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     pub(super) faults: Vec<Fault>,
-    /// Frames and pieces that are as they must be.
+    /// Frames and pieces that passed the checks.
     pub(super) frames: u64,
     pub(super) pieces: u64,
-    /// The index segment lists another footer than the pack has.
+    /// The footer in the index segment differs from the pack's own.
     pub(super) segment_differs: bool,
 }
 
-/// Examines the bytes under the name of pack `id`. `listed` is the footer as an index segment has it: it stands in for an unreadable one.
-///
-/// # Errors
-/// If the key ring may not open the object. Damage is in the verdict.
+/// Examines the bytes stored as pack `id`. `listed` is the footer's copy from an index segment, used if the pack's own is unreadable.
+/// Damage goes into the verdict. Fails if the key ring may not open the object.
 pub(super) fn examine(
     vault: VaultId,
     id: PackId,
@@ -99,14 +97,14 @@ pub(super) fn examine(
             let error = FormatError::Malformed("footer", "lists other frames than the pack has");
             verdict.faults.push(Fault::format(Spot::Footer(id), &error));
         }
-        // The frames are whole, and so is the header. So only the trailer can differ, or bytes that nobody needs.
+        // The frames and the header are intact. So only the trailer or unused bytes can differ.
         Err(error) if verdict.faults.is_empty() => verdict.faults.push(Fault::format(Spot::Footer(id), &error)),
         _ => {}
     }
     Ok(verdict)
 }
 
-/// What the checksums alone say about a damaged pack.
+/// Locates the damage in a pack by checksums alone.
 fn without_keys(id: PackId, pack: &[u8], error: &FormatError, verdict: &mut Verdict) {
     let scan = Scan::of(pack);
     verdict.frames = scan
@@ -153,7 +151,7 @@ fn read_own_footer(keys: &PackKeys, pack: &[u8], scan: &Scan) -> Result<(Footer,
     Ok((Footer::decode(&plain)?, plain))
 }
 
-/// Checks a frame against its row in the footer; returns the pieces that were named again.
+/// Checks a frame against its row in the footer. Returns the number of pieces whose ids were verified.
 fn check_frame(
     vault: &Vault,
     keys: &PackKeys,
@@ -199,7 +197,7 @@ fn check_frame(
     Ok(pieces.len() as u64)
 }
 
-/// Whether a piece is the chunk, leaf or node of that name.
+/// Whether a piece is the chunk, leaf or node with this id.
 pub(super) fn is_named(ids: &IdKeys, kind: FrameKind, id: ChunkId, piece: &[u8]) -> bool {
     if kind == FrameKind::Data {
         return ids.chunk(piece) == id;
@@ -211,7 +209,7 @@ pub(super) fn is_named(ids: &IdKeys, kind: FrameKind, id: ChunkId, piece: &[u8])
     };
     match piece.first() {
         Some(b'L') => {
-            // The segment may be any: a leaf only has to cover as many grains as it says.
+            // The segment is unknown here, so a leaf only has to cover as many grains as it claims.
             let Some(lengths) = u16_at(1).and_then(|count| piece.get(3..3 + count * 2)) else {
                 return false;
             };
@@ -231,22 +229,22 @@ pub(super) fn is_named(ids: &IdKeys, kind: FrameKind, id: ChunkId, piece: &[u8])
     }
 }
 
-/// The frames of a pack by their clear headers and checksums alone, going on behind damaged ones.
+/// A scan of a pack's frames by plaintext headers and checksums alone. It resynchronises after damaged frames.
 #[derive(Debug, Default)]
 struct Scan {
     good: Vec<(u32, FrameHeader)>,
     bad: Vec<Gap>,
 }
 
-/// Where frames must be and are damaged, or are not there.
+/// A range of damaged or missing frames.
 #[derive(Debug)]
 struct Gap {
     start: u32,
-    /// Where the next good frame starts; the bound of packs when there is none.
+    /// The start of the next good frame, or `PACK_MAX` if there is none.
     end: u32,
-    /// Whether it is one frame, by the length that its header says.
+    /// Whether it is exactly one frame, according to the length in its header.
     is_one: bool,
-    /// Whether it is the footer's frame, by what the trailer says.
+    /// Whether it is the footer's frame, according to the trailer.
     is_footer: bool,
     error: FormatError,
 }
@@ -288,7 +286,7 @@ impl Scan {
             }
         }
         if !has_footer {
-            // The pack ends between two frames, or in a frame that is shorter than a trailer. Nobody knows what came behind.
+            // The pack ends between two frames, or in a frame that is shorter than a trailer. The extent of the loss is unknown.
             let error = FormatError::truncated("pack", at + TRAILER + 1, pack.len());
             scan.bad.push(Gap {
                 start: at as u32,
@@ -315,7 +313,7 @@ impl Scan {
     }
 }
 
-/// The first frame behind a damaged one.
+/// The first valid frame after a damaged one.
 fn next_frame(pack: &[u8], from: usize, after: u32, tries: &mut usize) -> Option<(usize, FrameHeader)> {
     (from..pack.len().min(PACK_MAX)).find_map(|start| {
         let frame = FrameHeader::parse(&pack[start..])

@@ -1,4 +1,4 @@
-//! Findings of a verify: the kind of damage, its place, and the points that it harms.
+//! Verify errors (findings): the kind of damage, its location, and the points that it affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,30 +11,30 @@ use crate::ids::{Location, PackId};
 use crate::keys::KeyError;
 use crate::vault::names;
 
-/// Findings kept; more are counted. A vault that has lost that much needs another copy, not a longer list.
+/// The most findings kept; further ones are only counted. A vault that has lost that much needs another copy, not a longer list.
 pub const FINDINGS_MAX: usize = 10_000;
 
-/// What is wrong.
+/// The kind of a verify error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FindingKind {
-    /// It must be there and is not.
+    /// A required object does not exist.
     Missing,
-    /// It is shorter than it was written.
+    /// The object is shorter than when it was written.
     Truncated,
     /// Its bytes are not those that were written.
     Corrupt,
-    /// Something else lies under its name.
+    /// A different object is stored under its name.
     Foreign,
-    /// A recipe points to a place where that chunk does not lie.
+    /// A recipe points to a location that does not hold the chunk.
     Dangling,
-    /// The store does not give it, whatever it holds; or no key at hand opens it.
+    /// The store fails to return the object, or no available key opens it.
     Unreadable,
     /// Written by a newer version. Not damage.
     Unsupported,
 }
 
 impl FindingKind {
-    /// Its word.
+    /// The name used in output.
     pub fn word(self) -> &'static str {
         match self {
             Self::Missing => "missing",
@@ -47,12 +47,11 @@ impl FindingKind {
         }
     }
 
-    /// Whether data or a way to data is lost. Only what was written by a newer version is not damage.
+    /// Whether data or a reference to data is lost. True for every kind except `Unsupported`.
     pub fn is_damage(self) -> bool {
         self != Self::Unsupported
     }
 
-    /// The kind of a format error.
     pub(super) fn of_format(error: &FormatError) -> Self {
         match error {
             FormatError::Truncated(..) => Self::Truncated,
@@ -62,7 +61,7 @@ impl FindingKind {
         }
     }
 
-    /// The kind of an error while one object was read. `None` if it says nothing about that object, such as a missing permission or the wrong keys.
+    /// Classifies an error from reading one object. `None` if it says nothing about that object, such as a missing permission or wrong keys.
     pub(super) fn of(error: &Error) -> Option<Self> {
         match error {
             Error::While(_, source) => Self::of(source),
@@ -79,20 +78,20 @@ impl FindingKind {
     }
 }
 
-/// Where damage is.
+/// The location of damage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Spot {
-    /// An object that is no pack.
+    /// An object other than a pack.
     Object(String),
     /// A pack: nothing in it can be read.
     Pack(PackId),
     /// The frame of a pack that starts at that offset.
     Frame(PackId, u32),
-    /// Frames of a pack that start in that range (from, to before), when no footer says where they are.
+    /// The frames that start in this half-open range of a pack, when no footer locates them.
     Range(PackId, u32, u32),
-    /// A place in the frame that starts at that offset. A recipe expects something else there. The rest of the frame is good.
+    /// A position in the frame at that offset, where a recipe expects another piece. The rest of the frame is good.
     Place(PackId, u32, u32),
-    /// Footer or trailer of a pack: what the frames hold can be read, but is listed only by an index segment.
+    /// The footer or trailer of a pack. The frames are readable, but only an index segment lists their pieces.
     Footer(PackId),
 }
 
@@ -118,18 +117,18 @@ impl Spot {
     }
 }
 
-/// One thing that is wrong with one object.
+/// One kind of verify error in one object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What is wrong.
+    /// The kind of error.
     pub kind: FindingKind,
     /// The object's name.
     pub object: String,
-    /// How that shows, for people.
+    /// A description for users.
     pub what: String,
     /// Where in the object; never empty.
     pub spots: Vec<Spot>,
-    /// Recovery points that cannot be restored whole because of it, as far as that is known ([`super::Report::harms_known`]).
+    /// Recovery points that cannot be fully restored because of it, as far as known ([`super::Report::harms_known`]).
     pub harms: Vec<PointId>,
 }
 
@@ -150,7 +149,7 @@ impl Fault {
         Self::new(spot, FindingKind::of_format(error), error.to_string())
     }
 
-    /// What an error met at a spot means, unless it says nothing of the object.
+    /// Turns an error at a spot into a fault. Passes the error on if it says nothing about the object.
     pub(super) fn of(spot: Spot, error: Error) -> Result<Self> {
         match FindingKind::of(&error) {
             Some(kind) => Ok(Self::new(spot, kind, chain(&error))),
@@ -166,12 +165,12 @@ struct Draft {
     harms: BTreeSet<PointId>,
 }
 
-/// Findings being collected: one for each spot, the first to be found there.
+/// Collects findings, and keeps the first one for each spot.
 #[derive(Debug, Default)]
 pub(super) struct Drafts {
     spots: BTreeMap<Spot, Draft>,
     dropped: u64,
-    /// The first and the last pack of what was dropped.
+    /// The lowest and highest pack among the dropped findings.
     dropped_in: Option<(PackId, PackId)>,
 }
 
@@ -208,17 +207,17 @@ impl Drafts {
         self.spots.contains_key(spot)
     }
 
-    /// Findings that were not kept.
+    /// The number of findings dropped over the limit.
     pub(super) fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    /// The first and the last pack of those findings, if any was in a pack.
+    /// The lowest and highest pack among the dropped findings, if any was in a pack.
     pub(super) fn dropped_in(&self) -> Option<(PackId, PackId)> {
         self.dropped_in
     }
 
-    /// Where pieces cannot be read.
+    /// The locations whose pieces are unreadable.
     pub(super) fn damaged(&self) -> Damaged {
         let mut damaged = Damaged::default();
         for (spot, draft) in &self.spots {
@@ -229,7 +228,7 @@ impl Drafts {
         damaged
     }
 
-    /// Packs with any damage, be it to their footers.
+    /// Packs with any damage, even if only to the footer.
     pub(super) fn damaged_packs(&self) -> BTreeSet<PackId> {
         self.spots
             .iter()
@@ -279,7 +278,7 @@ impl Drafts {
     }
 }
 
-/// A set of places in packs that cannot be read.
+/// A set of unreadable locations in packs.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Damaged {
     packs: BTreeMap<PackId, DamagedPack>,
@@ -310,7 +309,7 @@ impl Damaged {
         self.packs.is_empty()
     }
 
-    /// The damage that a location lies in.
+    /// The damaged spot that contains a location.
     pub(super) fn at(&self, location: Location) -> Option<Spot> {
         let pack = self.packs.get(&location.pack)?;
         if pack.whole {

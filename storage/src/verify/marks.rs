@@ -1,4 +1,4 @@
-//! Tells the index about damage, so that the next backup repairs it. Pure, except for the telling.
+//! Reports damage to the index, so that the next backup repairs it. Pure, except for `Marks::apply`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use crate::ids::{ChunkId, Location, PackId};
 use crate::index::{ChunkIndex, IndexError};
 use crate::pack::Footer;
 
-/// Lost pieces that are told one by one, about 80 B each. Who lost more rebuilds the index.
+/// The most lost pieces that are reported individually, about 80 B each. A larger loss needs an index rebuild.
 pub const LOST_MAX: usize = 1 << 20;
 
-/// What the index must know. The next backup then stores lost data again, and inherits nothing from damaged frames.
+/// Damage to record in the index. The next backup then stores lost data again, and inherits nothing from damaged frames.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Marks {
     /// Pieces that cannot be read where the index or a recipe says they are.
@@ -20,23 +20,19 @@ pub struct Marks {
     pub damage: Vec<(PackId, Option<u32>)>,
     /// More is lost than is listed: the index must be rebuilt.
     pub is_cut: bool,
-    /// More packs are damaged than are listed: they lie between these two, both among them.
+    /// If not all damaged packs are listed, the inclusive range that contains the others.
     pub damage_beyond: Option<(PackId, PackId)>,
 }
 
 impl Marks {
-    /// Whether there is nothing to tell.
+    /// Whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
         self.lost.is_empty() && self.damage.is_empty()
     }
 
-    /// Tells the index.
-    ///
-    /// # Errors
-    /// Those of the index; telling again is harmless.
+    /// Records the marks in the index. Safe to repeat after an error.
     pub async fn apply(&self, index: &dyn ChunkIndex) -> Result<(), IndexError> {
-        // Send the damage first, so that a backup that begins meanwhile inherits nothing from it. If one slot owner
-        // does not answer, tell the others anyway.
+        // Send the damage first, so that a backup that starts meanwhile inherits nothing from it. If one slot owner fails, still tell the others.
         let mut told = Ok(());
         for (pack, frame_offset) in &self.damage {
             told = told.and(index.add_damage(*pack, *frame_offset).await);
@@ -48,10 +44,10 @@ impl Marks {
     }
 }
 
-/// Plans what to tell the index. `footers` are those of damaged packs, as far as they were readable (from the pack or an index
-/// segment). `references` are what recipes expect in damaged places. The caller has to report findings beyond `findings`.
+/// Plans the marks for the index. `footers` are the readable footers of damaged packs, from the pack or an index segment.
+/// `references` are the pieces that recipes expect in damaged locations. The caller has to report findings beyond `findings`.
 ///
-/// This does not mark what the store refused for other reasons than damage, or what a newer version wrote.
+/// This skips objects that the store refused for reasons other than damage, and objects of a newer version.
 pub fn plan_marks(
     findings: &[Finding],
     footers: &BTreeMap<PackId, Footer>,
@@ -72,7 +68,7 @@ pub fn plan_marks(
             match spot {
                 Spot::Pack(pack) => damage.insert((*pack, None)),
                 Spot::Frame(pack, offset) => damage.insert((*pack, Some(*offset))),
-                // Nobody knows which pieces the index expects there.
+                // It is unknown which pieces the index expects there.
                 Spot::Range(pack, ..) => damage.insert((*pack, None)),
                 Spot::Footer(pack) if !footers.contains_key(pack) => damage.insert((*pack, None)),
                 // Reading pieces does not need the footer.

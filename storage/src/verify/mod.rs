@@ -3,22 +3,22 @@
 //! | level | reads | needs | finds |
 //! |---|---|---|---|
 //! | `names` | lists; with keys, index segments | nothing | objects that are missing; with keys, packs of another length than listed |
-//! | `checks` | every byte | nothing | the above; cut, flipped and exchanged bytes, by lengths and checksums |
-//! | `contents` | every byte | `K_data` | the above; anything else that is not what its name or place says: every frame is opened, every chunk named again |
-//! | `recipes` | lists, manifests, recipes, footers | `K_meta` | what `names` finds; chunks that recipes need and that lie nowhere. Chunks are not read |
+//! | `checks` | every byte | nothing | the above; truncated, flipped and swapped bytes, by lengths and checksums |
+//! | `contents` | every byte | `K_data` | the above; any other mismatch with an id or location: every frame is decrypted, every chunk id recomputed |
+//! | `recipes` | lists, manifests, recipes, footers | `K_meta` | what `names` finds; missing chunks that recipes need. Chunks are not read |
 //! | `all` | every byte | `K_data` | everything that the others find |
 //!
 //! The caller adds what only it can know: [`Options::expected`] names the points that must exist.
 //!
-//! Damage is a [`Finding`], never an error. With keys, each finding names the recovery points that it harms. For that, the
-//! recipes are walked once, if any pack has damage. Unknown versions are findings of their own kind, and not damage. Something
-//! strange that harms nobody becomes a note. Give [`Report::marks`] to the index, so that the next backup stores lost data again.
+//! Damage is a [`Finding`], never an error. With keys, each finding names the recovery points that it affects. For that, the
+//! recipes are walked once, if any pack has damage. Unknown versions are findings of their own kind, and not damage. A harmless
+//! anomaly becomes a note. Give [`Report::marks`] to the index, so that the next backup stores lost data again.
 //!
 //! A gap in the numbers of a writer's packs is damage in two cases. Either the writer made a recovery point, because
 //! then it had waited for all packs. Or more packs are missing than it sent at once. Otherwise the writer was
 //! interrupted, and a note says so. If a writer's last packs are missing, only an index segment or a recipe shows it.
 //!
-//! Cycles that free space delete packs, also while this runs. The newest list of packs tells which of them are rightly missing.
+//! Garbage collection deletes packs, even during a verify. The newest pack list tells which packs are missing for that reason.
 //!
 //! Read `finding`, `names`, `examine` (pure), then `scan`, `recipes`, `marks`.
 
@@ -51,10 +51,10 @@ pub use progress::{Phase, Progress, ProgressSnapshot};
 use recipes::{Found, Walk};
 use scan::Scan;
 
-/// Which part of a vault.
+/// The part of a vault to verify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Scope {
-    /// All of it.
+    /// The whole vault.
     #[default]
     Vault,
     /// One pack; recipes are resolved as far as they lead into it.
@@ -65,20 +65,20 @@ pub enum Scope {
     Point(PointId),
 }
 
-/// What is wanted.
+/// The options of a verify.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Which part.
+    /// The part of the vault to verify.
     pub scope: Scope,
-    /// Points that must be there, as the deciding side knows them.
+    /// Points that must exist, according to the caller.
     pub expected: Vec<(ItemId, PointId)>,
-    /// The BLAKE3 hashes of manifests, if the caller knows them. If manifests are read, another one under the same name is a finding.
+    /// The BLAKE3 hashes of manifests, if the caller knows them. A manifest that is read and has another hash is a finding.
     pub manifests: BTreeMap<PointId, [u8; 32]>,
-    /// Copy jobs fill the store. They bring what points need, so it lacks packs of interrupted sessions.
+    /// The store is a replica that copy jobs fill. They copy only needed data, so it lacks packs of interrupted sessions.
     pub is_copy: bool,
 }
 
-/// What is verified, with what there is to open it.
+/// The vault to verify, with its keys and index if available.
 #[derive(Clone)]
 pub struct Target {
     backend: Arc<dyn Backend>,
@@ -100,7 +100,7 @@ impl Target {
         }
     }
 
-    /// An open vault. The index, if there is one, finds pieces that are no longer where recipes say. So data that were stored again also heal older points.
+    /// An open vault. The optional index finds pieces that are no longer where recipes say. So data that was stored again also repairs older points.
     pub fn opened(vault: Arc<Vault>, index: Option<Arc<dyn ChunkIndex>>) -> Self {
         Self {
             backend: Arc::clone(&vault.backend),
@@ -111,50 +111,50 @@ impl Target {
         }
     }
 
-    /// These packs are listed, but nobody can read them ([`crate::survey::archived`]). They count as missing.
+    /// Sets the packs that are listed but archived, and so unreadable ([`crate::survey::archived`]). They count as missing.
     #[must_use]
     pub fn with_archived(self, archived: BTreeSet<PackId>) -> Self {
         Self { archived, ..self }
     }
 }
 
-/// What was looked at and is as it must be, in numbers.
+/// Counts of the objects and bytes that a verify checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Checked {
     /// Packs read.
     pub packs: u64,
-    /// Frames with right checksums.
+    /// Frames with correct checksums.
     pub frames: u64,
-    /// Chunks and recipe nodes named again.
+    /// Chunks and recipe nodes whose ids were recomputed.
     pub pieces: u64,
     /// Manifests, index segments, key revisions and other small objects.
     pub small: u64,
     /// Disks whose recipes were walked.
     pub disks: u64,
-    /// Chunks that recipes name, each as often as it was looked up.
+    /// Chunk references in recipes, counted once per lookup.
     pub chunks: u64,
     /// Bytes of objects read whole.
     pub bytes: u64,
 }
 
-/// What verifying found.
+/// The result of a verify.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// The level.
+    /// The level that was run.
     pub level: Level,
-    /// What is wrong: one for each object and kind, ordered by object.
+    /// One finding per object and kind, ordered by object.
     pub findings: Vec<Finding>,
-    /// Findings beyond [`FINDINGS_MAX`] places.
+    /// The number of findings dropped beyond [`FINDINGS_MAX`] spots.
     pub findings_more: u64,
-    /// What is odd and harms nobody.
+    /// Harmless anomalies.
     pub notes: Vec<String>,
-    /// What was looked at.
+    /// How much was checked.
     pub checked: Checked,
-    /// Whether every finding names all points that it harms: there were keys, and nobody stopped it.
+    /// Whether every finding names all affected points. This needs keys and a complete run.
     pub harms_known: bool,
-    /// Whether it came to its end.
+    /// Whether the verify ran to its end without being stopped.
     pub is_complete: bool,
-    /// For the index.
+    /// Damage to record in the index.
     pub marks: Marks,
 }
 
@@ -182,7 +182,7 @@ impl Report {
             && !self.findings.iter().any(is_unread)
     }
 
-    /// All points that are harmed.
+    /// All damaged points.
     pub fn harmed(&self) -> BTreeSet<PointId> {
         self.findings
             .iter()
@@ -192,7 +192,7 @@ impl Report {
     }
 }
 
-/// Verifies a vault. Reads only; holds at most a few packs in memory. Cancel safe; [`Progress::stop`] keeps what was found.
+/// Verifies a vault. Read-only; holds at most a few packs in memory. Cancel safe; [`Progress::stop`] keeps the findings so far.
 ///
 /// # Errors
 /// [`Kind::Denied`](tresor_vocabulary::failure::Kind::Denied) if the level needs missing keys, and other errors that
@@ -270,8 +270,8 @@ async fn list(scan: &mut Scan<'_>, options: &Options) -> Result<()> {
     match options.scope {
         Scope::Vault => {
             use object_names::{CATALOGUE, CLUSTER, HEADER, INDEX, KEYS, LISTS, MOVED, PACKS, POINTS};
-            // Read segments and points before the list of packs. So packs of a running backup are in the list before anybody misses them.
-            // Lists come afterwards, because they say which packs went.
+            // List segments and points before packs, so that packs of a running backup do not appear to be missing.
+            // Pack lists come afterwards, because they say which packs were deleted.
             scan.list(&[POINTS, INDEX, PACKS, KEYS, CLUSTER, CATALOGUE, MOVED, LISTS])
                 .await?;
             scan.find(Spot::Object(HEADER.to_owned()), "the vault needs it to cut disks")
@@ -362,7 +362,7 @@ async fn walk(
         return Ok(Found::default());
     };
     progress.begin(if resolves { Phase::Recipes } else { Phase::Harm }, 0, 0);
-    // The walk reads the lengths of packs, while unreadable manifests are being noted.
+    // Take the names out: the walk borrows their pack lengths while `scan` records unreadable manifests.
     let names = std::mem::take(&mut scan.names);
     let mut walk = Walk::new(
         Arc::clone(vault),
@@ -388,7 +388,7 @@ async fn walk(
     Ok(found)
 }
 
-/// Leaves out what is missing only for points that were deleted while this ran: their packs may be gone by now.
+/// Drops missing-data findings that affect only points deleted during the verify, because their packs may be gone by now.
 async fn leave_out_deleted(scan: &Scan<'_>, points: &BTreeMap<ItemId, Vec<PointId>>, found: &mut Found) -> Result<()> {
     let harmed: BTreeSet<PointId> = found.harms.values().flatten().copied().collect();
     let mut deleted = BTreeSet::new();
@@ -499,7 +499,7 @@ mod tests {
         for last in 4..10 {
             history.back_up(&[1, 2, 3, last], last > 4).await;
         }
-        // All these small packs go, and the others still need some of the first one.
+        // All these small packs are deleted, and the others still need data from the first one.
         history.forget(0).await;
         for _ in 0..3 {
             history.cycle().await;

@@ -1,7 +1,6 @@
-//! Finds out from the names of a vault's objects which exist, which must exist, and which belong to nobody. Pure.
+//! Uses the names of a vault's objects to find missing and unknown objects. Pure.
 //!
-//! Cycles that free space delete packs and index segments. The newest list of packs says which ones. It is encrypted. So if a cycle ever ran, gaps mean
-//! nothing without keys.
+//! Garbage collection deletes packs and index segments. Only the encrypted pack list says which. So without keys, gaps mean nothing once it has run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +16,11 @@ use crate::seal::OBJECT_HEADER;
 use crate::sweep::Absences;
 use crate::vault::names;
 
-/// Missing packs of one writer that are named one by one: a garbage name can claim any number.
+/// The most missing packs reported per writer, because a bogus name can claim any sequence number.
 const GAPS_NAMED: usize = 1024;
-/// Numbers before one that is there, of which it is asked whether they are missing.
+/// The most sequence numbers examined in one gap.
 const GAP_MAX: usize = 1 << 20;
-/// Strange names that are told one by one.
+/// The most unknown names that are reported individually.
 const NOTES_MAX: usize = 100;
 
 #[derive(Debug, Default)]
@@ -36,9 +35,9 @@ pub(super) struct Names {
     small: BTreeMap<String, u64>,
     /// Packs that have an object in `moved/`.
     moved: BTreeSet<PackId>,
-    /// Whether there is a list of packs.
+    /// Whether a pack list exists.
     has_lists: bool,
-    /// Copy jobs fill the store. They bring what points need, so most packs of interrupted sessions are missing there.
+    /// The store is a replica that copy jobs fill. They copy only needed data, so it lacks most packs of interrupted sessions.
     pub(super) is_copy: bool,
     strange: Vec<String>,
     strange_more: u64,
@@ -111,7 +110,7 @@ impl Names {
         self.has_lists
     }
 
-    /// Objects that are nobody's: said, but no damage.
+    /// Notes on objects that do not belong to a vault. They are not damage.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes: Vec<String> = self
             .strange
@@ -124,14 +123,14 @@ impl Names {
         notes
     }
 
-    /// Packs that index segments name: all must be there, but for those that were let go.
+    /// Checks that every pack in the index segments exists, unless it was garbage collected.
     pub(super) fn compare(&self, listed: &SegmentsSay, let_go: &LetGo<'_>) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (pack, length) in &listed.packs {
             let what = match self.pack_length(*pack) {
                 None if let_go.has(*pack) => continue,
                 Some(found) if found == *length => continue,
-                // The frames tell what an incomplete pack still has ([`cut_pack`]).
+                // Truncated packs are reported per frame, by [`cut_pack`].
                 Some(found) if found < *length => continue,
                 Some(found) => (
                     FindingKind::Corrupt,
@@ -144,7 +143,7 @@ impl Names {
         faults
     }
 
-    /// Writers of which more must be known before their gaps can be judged: did they finish?
+    /// Writers whose gaps can be judged only once it is known whether they finished.
     pub(super) fn suspects(&self, listed: Option<&SegmentsSay>, let_go: &LetGo<'_>) -> BTreeSet<Writer> {
         let mut suspects = BTreeSet::new();
         for (writer, packs) in &self.packs {
@@ -176,7 +175,7 @@ impl Names {
         }
     }
 
-    /// Judges what must be dense. `finished` are the suspects that made a recovery point: they waited for all their packs and segments.
+    /// Judges gaps in sequence numbers. `finished` are the suspects that made a recovery point: they waited for all their packs and segments.
     pub(super) fn judge(
         &self,
         suspects: &BTreeSet<Writer>,
@@ -191,7 +190,7 @@ impl Names {
             let segments = self.segments.get(writer).unwrap_or(&none);
             let is_finished = finished.contains(writer);
             let missing = missing_packs(*writer, packs, let_go);
-            // Puts run side by side. So an interrupted writer may have finished only one of those that it sent.
+            // Uploads run concurrently. So an interrupted writer may have finished only one of those in flight.
             if is_finished || (!self.is_copy && missing.len() >= PACKS_IN_FLIGHT) {
                 for seq in &missing {
                     let what = String::from("later packs of its session are there");
@@ -215,11 +214,11 @@ impl Names {
                     what,
                 ));
             }
-            // Segments are put one after another.
+            // Index segments are uploaded sequentially.
             let mut gone = gaps(segments.keys().copied(), |_| true);
             let unlisted = self.unlisted(*writer, packs, listed);
             if let_go.is_any() && unlisted.is_empty() {
-                // A segment goes with the last of its packs.
+                // An index segment is deleted with the last of its packs.
                 gone.clear();
             }
             if is_finished && !unlisted.is_empty() && gone.is_empty() {
@@ -238,7 +237,7 @@ impl Names {
     }
 }
 
-/// What index segments list; needs keys.
+/// The packs that index segments list; reading them needs keys.
 #[derive(Debug, Default)]
 pub(super) struct SegmentsSay {
     /// Packs with their lengths.
@@ -247,7 +246,7 @@ pub(super) struct SegmentsSay {
     pub(super) unread: BTreeSet<Writer>,
 }
 
-/// What is lost of a pack that has only its first `length` bytes.
+/// The faults of a pack that is truncated to `length` bytes.
 pub(super) fn cut_pack(pack: PackId, length: u64, footer: &Footer) -> Vec<Fault> {
     let error = |need: u64| FormatError::truncated("pack", need, length);
     if length < OBJECT_HEADER as u64 {
@@ -263,19 +262,19 @@ pub(super) fn cut_pack(pack: PackId, length: u64, footer: &Footer) -> Vec<Fault>
     faults
 }
 
-/// What is known of packs that cycles let go.
+/// Which packs garbage collection has deleted, as far as known.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum LetGo<'a> {
-    /// No cycle ever ran.
+    /// Garbage collection never ran.
     Nothing,
-    /// Only keys tell which ones went.
+    /// It ran, but the pack list cannot be read without keys.
     Unknown,
-    /// The newest list tells.
+    /// The newest pack list says which.
     These(&'a Absences),
 }
 
 impl LetGo<'_> {
-    /// Whether a missing pack may have been let go.
+    /// Whether a missing pack may have been garbage collected.
     pub(super) fn has(&self, pack: PackId) -> bool {
         match self {
             Self::Nothing => false,
@@ -289,12 +288,12 @@ impl LetGo<'_> {
     }
 }
 
-/// Packs of a writer below the highest that should be there.
+/// A writer's missing packs below its highest sequence number.
 fn missing_packs(writer: Writer, packs: &BTreeMap<u32, u64>, let_go: &LetGo<'_>) -> Vec<u32> {
     gaps(packs.keys().copied(), |seq| !let_go.has(PackId::new(writer, seq)))
 }
 
-/// Numbers below the highest that are not there although they should be; at most [`GAPS_NAMED`].
+/// Missing numbers below the highest present one, filtered by `should_be`; at most [`GAPS_NAMED`].
 fn gaps(present: impl Iterator<Item = u32>, should_be: impl Fn(u32) -> bool) -> Vec<u32> {
     let mut missing = Vec::new();
     let mut next = 0;
@@ -452,7 +451,7 @@ mod tests {
 
     #[test]
     fn where_cycles_ran_gaps_mean_something_only_with_keys() {
-        // A finished session had four packs in two segments. The first two were let go, with their segment.
+        // A finished session had four packs in two segments. The first two were garbage collected, with their segment.
         let store = vault(&[pack(1, 2), pack(1, 3)], &[pack(1, 1)]);
         let finished = BTreeSet::from([writer(1)]);
         let say = SegmentsSay {
@@ -466,7 +465,7 @@ mod tests {
         assert!(store.suspects(Some(&say), &LetGo::Unknown).is_empty());
         let (faults, notes) = store.judge(&suspects, &finished, Some(&say), &LetGo::Unknown);
         assert!(faults.is_empty() && notes.is_empty(), "{faults:?} {notes:?}");
-        // A pack that is there, and in no segment, misses its own.
+        // A pack that no segment lists shows that its segment is missing.
         let store = vault(&[pack(1, 1), pack(1, 2), pack(1, 3)], &[pack(1, 1)]);
         let (faults, _) = store.judge(&suspects, &finished, Some(&say), &LetGo::Unknown);
         let segment = Spot::Object(names::index_segment(pack(1, 0)));

@@ -3,53 +3,53 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// What is being done.
+/// The phase of a verify.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Phase {
     /// Objects are listed and index segments read; totals are not known.
     #[default]
     Names,
-    /// Objects are read; bytes are the store's.
+    /// Objects are read; progress counts stored bytes.
     Objects,
-    /// Recipes are walked; bytes are those of disks, holes counted.
+    /// Recipes are walked; progress counts disk bytes, including holes.
     Recipes,
-    /// The verify looks for recovery points that the damage harms. Bytes are those of disks.
+    /// The verify looks for recovery points that the damage affects; progress counts disk bytes.
     Harm,
 }
 
-/// Numbers that verifying raises and anybody may read.
+/// Counters that a verify updates and other tasks may read.
 #[derive(Debug, Default)]
 pub struct Progress {
     now: Mutex<ProgressSnapshot>,
-    /// Bytes of objects and disks that were gone through in all phases: the numbers of a phase begin anew with it.
+    /// Bytes of objects and disks processed in all phases. The other totals restart with each phase.
     bytes_all: AtomicU64,
     stopped: AtomicBool,
 }
 
-/// What [`Progress`] says at one moment; totals and sums are those of the phase.
+/// A snapshot of [`Progress`]; totals refer to the current phase.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProgressSnapshot {
-    /// What is being done.
+    /// The current phase.
     pub phase: Phase,
     /// Objects (disks, when recipes are walked) of this phase; 0 while not known.
     pub objects_total: u64,
-    /// Those dealt with.
+    /// Objects processed in this phase.
     pub objects_done: u64,
     /// Bytes of this phase; 0 while not known.
     pub bytes_total: u64,
-    /// Those dealt with.
+    /// Bytes processed in this phase.
     pub bytes_done: u64,
-    /// Places where something was found so far, in all phases.
+    /// Spots with findings so far, in all phases.
     pub findings: u64,
 }
 
 impl Progress {
-    /// Asks to stop soon. What was found until then is reported, as incomplete.
+    /// Asks the verify to stop soon. It reports its findings so far, marked as incomplete.
     pub fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Whether somebody asked to stop.
+    /// Whether a stop was requested.
     pub fn is_stopped(&self) -> bool {
         self.stopped.load(Ordering::Relaxed)
     }
@@ -59,12 +59,12 @@ impl Progress {
         self.now.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The numbers now.
+    /// A copy of the current counters.
     pub fn snapshot(&self) -> ProgressSnapshot {
         *self.now()
     }
 
-    /// Bytes of objects and disks that were gone through so far, in all phases.
+    /// Bytes of objects and disks processed so far, in all phases.
     pub fn bytes_all(&self) -> u64 {
         self.bytes_all.load(Ordering::Relaxed)
     }

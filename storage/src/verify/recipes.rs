@@ -1,6 +1,5 @@
-//! Walks recipes. It checks that every chunk of every disk and of every small file is where it should be, and finds the points that damage harms.
-//!
-//! If a piece was moved out of a pack that a cycle let go, it is checked where it is now.
+//! Walks recipes to check the location of every chunk of every disk and small file, and to find the points that damage affects.
+//! A piece that garbage collection moved is checked at its new location.
 //!
 //! An item's points are walked from the oldest to the newest. Parts that a disk shares with the point before (same name, same
 //! hint) were checked there. Memory is limited by a window of leaves and a cache of footers, whatever the vault contains.
@@ -37,7 +36,7 @@ const ROWS_KEPT: usize = 1 << 20;
 pub(super) struct Found {
     pub(super) faults: Vec<Fault>,
     pub(super) harms: BTreeMap<Spot, BTreeSet<PointId>>,
-    /// Pieces that recipes expect in damaged places; at most [`LOST_MAX`].
+    /// Pieces that recipes expect in damaged locations; at most [`LOST_MAX`].
     pub(super) references: BTreeSet<(ChunkId, Location)>,
     /// Packs that the recipes need, when asked for.
     pub(super) reached: Option<BTreeSet<PackId>>,
@@ -56,7 +55,7 @@ struct Row {
     id: ChunkId,
 }
 
-/// What is known of a pack's pieces.
+/// The result of reading a pack's footer.
 enum Footing {
     /// Its footer, sorted by place.
     Rows(Vec<Row>),
@@ -74,14 +73,13 @@ struct Reference {
     grains: u32,
 }
 
-/// A disk that was walked: what the same disk of the next point is compared with.
+/// A walked disk, kept for comparison with the same disk of the next point.
 struct Walked {
     tree: Arc<Tree>,
-    /// Damage by the first segment that it harms.
+    /// Damage, keyed by the first segment that it affects.
     harmed: BTreeMap<u64, BTreeSet<Spot>>,
 }
 
-/// A walk over recipes.
 pub(super) struct Walk<'a> {
     vault: Arc<Vault>,
     reader: Arc<VaultReader>,
@@ -90,9 +88,9 @@ pub(super) struct Walk<'a> {
     names: &'a Names,
     progress: &'a Progress,
     footings: Cache<PackId, Arc<Footing>>,
-    /// Checks every chunk against footers; else only looks for damage that is known.
+    /// If set, checks every chunk against footers; otherwise looks only for known damage.
     pub(super) resolves: bool,
-    /// Checks those of one pack alone.
+    /// Limits the footer checks to this pack.
     pub(super) only: Option<PackId>,
     damaged: Damaged,
     /// Packs whose footers cannot be read.
@@ -128,10 +126,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Walks the points of one item, oldest first.
-    ///
-    /// # Errors
-    /// What is no damage: no permission, a store that answers nothing at all.
+    /// Walks the points of one item, oldest first. Fails only for errors that are not damage, such as a missing permission or an unreachable store.
     pub(super) async fn item(&mut self, points: &[Manifest]) -> Result<()> {
         let mut before: BTreeMap<&str, Walked> = BTreeMap::new();
         for manifest in points {
@@ -157,7 +152,7 @@ impl<'a> Walk<'a> {
             segment: 0,
             id: part.id,
             at: part.hint,
-            // A chunk is whole grains.
+            // A chunk's length is a whole number of grains.
             grains: u32::try_from(part.size.div_ceil(GRAIN.into())).unwrap_or(u32::MAX),
         });
         let parts: Vec<Reference> = parts.collect();
@@ -261,7 +256,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The references that lead nowhere, each with the damage that it met.
+    /// Returns the references that do not resolve, each with its damaged spot.
     async fn judge(&mut self, references: Vec<Reference>) -> Result<Vec<(Reference, Spot)>> {
         let mut doubtful: Vec<(Reference, Fault)> = Vec::new();
         let mut packs: BTreeMap<PackId, Vec<Reference>> = BTreeMap::new();
@@ -314,7 +309,7 @@ impl<'a> Walk<'a> {
         Ok(harmed)
     }
 
-    /// Whether a reference leads to its chunk; the fault if not.
+    /// Checks that a reference leads to its chunk, and returns the fault if not.
     async fn check(&self, footing: &Footing, reference: Reference) -> Result<Option<Fault>> {
         let Reference { id, at, grains, .. } = reference;
         let rows = match footing {
@@ -354,7 +349,7 @@ impl<'a> Walk<'a> {
         )))
     }
 
-    /// Where a piece is now. If an object of `moved/` is damaged, this is where the piece was, and whoever looks there misses it.
+    /// A piece's current location. If its object in `moved/` is damaged, returns the old location, where the piece then shows as missing.
     async fn place(&self, hint: Location) -> Result<Location> {
         match self.moves.resolve(hint).await {
             Err(error) if error.is_lost() => Ok(hint),
@@ -362,7 +357,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Whether a chunk that is missing was moved since this began, and lies there.
+    /// Whether a missing chunk was moved during this verify, and exists at its new location.
     async fn has_moved(&self, reference: Reference, fault: &Fault) -> Result<bool> {
         if fault.kind != FindingKind::Missing {
             return Ok(false);
@@ -376,7 +371,7 @@ impl<'a> Walk<'a> {
         Ok(self.check(&footing, Reference { at, ..reference }).await?.is_none())
     }
 
-    /// Whether the index has each of these elsewhere, and it lies there.
+    /// For each reference, whether the index knows another location that really has the chunk.
     async fn elsewhere(&self, doubtful: &[(Reference, Fault)]) -> Result<Vec<bool>> {
         let mut moved = vec![false; doubtful.len()];
         let Some(index) = &self.index else { return Ok(moved) };
@@ -394,7 +389,7 @@ impl<'a> Walk<'a> {
         Ok(moved)
     }
 
-    /// What is known of a pack's pieces, from the cache if it was asked before.
+    /// The result of reading a pack's footer, cached.
     async fn footing(&self, pack: PackId) -> Result<Arc<Footing>> {
         let weigh = |footing: &Arc<Footing>| match footing.as_ref() {
             Footing::Rows(rows) => rows.len() + 16,
@@ -436,7 +431,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Says what an error met at a location means: of the whole pack, or of the frame.
+    /// Attributes a read error at a location to the whole pack or to the frame.
     async fn fault_at(&self, at: Location, error: Error) -> Result<Fault> {
         let fault = Fault::of(Spot::Frame(at.pack, at.frame_offset), error)?;
         match self.reader.pack_keys(at.pack).await {
@@ -469,7 +464,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The damage in which a recipe node lies, unless the index has it elsewhere.
+    /// The damaged spot that contains a recipe node, unless the index has the node elsewhere.
     async fn known_damage(&mut self, id: ChunkId, at: Location) -> Result<Option<Spot>> {
         let Some(spot) = self.damaged.at(at) else {
             return Ok(None);

@@ -32,22 +32,19 @@ const REQUESTS_OF_PACK: usize = 3;
 /// Small objects read at once, and what counts as small.
 const SMALL_AT_ONCE: usize = 16;
 const SMALL: u64 = 1 << 20;
-/// How often a newer list is looked for in vain. After that, packs are lost, and not let go.
+/// How often the pack list is reloaded without explaining a missing pack. After that, unexplained packs count as lost.
 const VAIN_LOOKS_MAX: u32 = 16;
-/// Objects one after another that a store may fail to give before it, and not they, is to blame.
+/// After this many consecutive unreadable objects, the store counts as unavailable.
 const PATIENCE: u32 = 8;
 
-/// Tells a store that gives nothing from single objects that it does not give.
+/// Distinguishes an unavailable store from single unreadable objects.
 #[derive(Debug, Default)]
 pub(super) struct Patience {
     run: u32,
 }
 
 impl Patience {
-    /// An object was read, or is not as it must be.
-    ///
-    /// # Errors
-    /// The last of too many that the store did not give.
+    /// Counts a fault. Fails after too many consecutive unreadable objects.
     pub(super) fn met(&mut self, fault: &Fault) -> Result<()> {
         if fault.kind != FindingKind::Unreadable {
             self.run = 0;
@@ -72,13 +69,13 @@ pub(super) struct Scan<'a> {
     manifests: &'a BTreeMap<PointId, [u8; 32]>,
     pub(super) progress: &'a Progress,
     pub(super) names: Names,
-    /// What index segments list, once they were read.
+    /// The packs that index segments list, once those were read.
     pub(super) segments: Option<SegmentsSay>,
-    /// What the newest list says of packs that are missing, if there are keys for it.
+    /// The newest pack list's record of deleted packs, if there are keys for it.
     absences: Option<Absences>,
     /// How often a newer list did not explain why a pack is missing.
     vain_looks: u32,
-    /// Packs that were let go while this ran.
+    /// Packs that were garbage collected during this verify.
     pub(super) packs_let_go: u64,
     pub(super) drafts: Drafts,
     pub(super) notes: Vec<String>,
@@ -115,11 +112,11 @@ impl<'a> Scan<'a> {
         self.drafts.add(fault);
     }
 
-    /// Takes an error met at a spot as a finding, unless it says nothing of the object.
+    /// Records an error at a spot as a finding. Passes the error on if it says nothing about the object.
     fn blame(&mut self, spot: Spot, error: Error) -> Result<()> {
         let fault = Fault::of(spot, error)?;
         self.patience.met(&fault)?;
-        // A damaged manifest harms its own point.
+        // A damaged manifest affects its own point.
         let point = match &fault.spot {
             Spot::Object(name) => names::parse_point(name),
             _ => None,
@@ -150,7 +147,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Asks for one object by name and takes it as listed.
+    /// Looks up one object by name, and adds it to the listing.
     pub(super) async fn find(&mut self, spot: Spot, what: &str) -> Result<()> {
         let name = spot.object();
         match self.backend().length(&name).await {
@@ -170,7 +167,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Whether the store says that there is no such object. What the store cannot say is told by whoever reads the object.
+    /// Whether the store answers "not found" for this object. Other errors are reported when the object is read.
     pub(super) async fn is_deleted(&self, name: &str) -> Result<bool> {
         Ok(matches!(
             self.backend().length(name).await,
@@ -178,11 +175,11 @@ impl<'a> Scan<'a> {
         ))
     }
 
-    /// Reads which packs were let go, if there are keys for it. This comes after packs were listed.
+    /// Reads which packs were garbage collected, if there are keys. Call this after listing the packs.
     pub(super) async fn read_lists(&mut self) -> Result<()> {
         let Some(vault) = &self.target.vault else { return Ok(()) };
         if !self.names.has_lists() {
-            // The first one may be put while this runs.
+            // The first pack list may be written during this verify.
             self.absences = Some(Absences::default());
             return Ok(());
         }
@@ -201,7 +198,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Whether a pack is missing because a cycle let it go, maybe since this began.
+    /// Whether a pack is missing because garbage collection deleted it, possibly during this verify.
     async fn was_let_go(&mut self, pack: PackId) -> bool {
         if !self.let_go().has(pack)
             && self.vain_looks < VAIN_LOOKS_MAX
@@ -245,7 +242,7 @@ impl<'a> Scan<'a> {
                 }
                 Err(error) => {
                     say.unread.insert(id.writer);
-                    // A cycle deletes a segment when all its packs went.
+                    // Garbage collection deletes an index segment once all its packs are gone.
                     if !(error.is_missing() && self.names.has_lists()) {
                         self.blame(Spot::Object(name), error)?;
                     }
@@ -303,7 +300,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Which of the suspects made a recovery point: the clear headers of manifests say so.
+    /// The suspects that made a recovery point, according to the plaintext headers of manifests.
     async fn finished(&self, suspects: &BTreeSet<Writer>) -> BTreeSet<Writer> {
         let backend = self.backend();
         let points = self.names.points().iter();
@@ -324,7 +321,7 @@ impl<'a> Scan<'a> {
             .await
     }
 
-    /// Checks all objects but packs: those given, each of that length.
+    /// Checks objects other than packs, given by name and length.
     pub(super) async fn check_small(&mut self, objects: Vec<(String, u64)>, level: Level) -> Result<()> {
         self.progress.begin(
             Phase::Objects,
@@ -346,7 +343,7 @@ impl<'a> Scan<'a> {
                         _ => small::check(self.target.id, &name, &bytes).map_err(Error::from),
                     }
                     .and_then(|()| Ok(small::check_manifest(self.manifests, &name, &bytes)?)),
-                    // Revisions, catalogues, checkpoints and points may be deleted while this runs, and segments when their packs went.
+                    // Revisions, catalogues, checkpoints and points may be deleted during a verify. So may index segments whose packs are gone.
                     Err(BackendError::NotFound(..))
                         if name != names::HEADER
                             && (names::parse_index_segment(&name).is_none() || self.names.has_lists()) =>
@@ -373,7 +370,7 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Reads packs whole and examines them. With keys, packs come in groups of an index segment, whose footers stand in for unreadable ones.
+    /// Reads and examines whole packs. With keys, packs are grouped by index segment, whose footer copies replace unreadable footers.
     pub(super) async fn check_packs(&mut self, mut packs: BTreeMap<PackId, u64>, level: Level) -> Result<()> {
         self.progress.add_total(packs.len() as u64, packs.values().sum());
         let depth = if level.opens() { Depth::Contents } else { Depth::Checks };
@@ -488,7 +485,7 @@ impl<'a> Scan<'a> {
         Ok(manifests)
     }
 
-    /// The footers of packs, their own or an index segment's, as far as any can be read.
+    /// The readable footers of these packs, from the pack itself or from an index segment.
     pub(super) async fn footers(&self, vault: &Vault, packs: &BTreeSet<PackId>) -> BTreeMap<PackId, Footer> {
         let mut footers = BTreeMap::new();
         for pack in packs {

@@ -1,4 +1,4 @@
-//! Checks everything except packs: one-part objects, and objects that are not encrypted. Pure.
+//! Checks all objects except packs: encrypted single-frame objects, and unencrypted objects. Pure.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,13 @@ use crate::vault::claim::{Claim, ListedClaim};
 use crate::vault::header::Header;
 use crate::vault::{Vault, names};
 
-/// Longest of the objects that are checked here.
+/// The maximum length of the objects that are checked here.
 pub(crate) const LENGTH_MAX: usize = {
     assert!(INDEX_SEGMENT_MAX <= SMALL_OBJECT_MAX && CHECKPOINT_PIECE_MAX <= SMALL_OBJECT_MAX);
     SMALL_OBJECT_MAX + OBJECT_HEADER + FRAME_OVERHEAD
 };
 
-/// Checks what needs no key: shape, lengths and checksums.
+/// Checks structure, lengths and checksums, which need no key.
 pub(crate) fn check(vault: VaultId, name: &str, bytes: &[u8]) -> Result<(), FormatError> {
     if let Some(id) = names::parse_index_segment(name) {
         check_one_part(vault, ObjectKind::Segment, FrameKind::Segment, Some(id), bytes)
@@ -84,7 +84,7 @@ fn check_clear(vault: VaultId, name: &str, bytes: &[u8]) -> Result<(), FormatErr
     FormatError::check_same("vault id", &vault, &found)
 }
 
-/// As far as can be seen without a key: the MAC needs one.
+/// Checks a key revision, except for its MAC, which needs a key.
 fn check_revision(vault: VaultId, bytes: &[u8]) -> Result<(), FormatError> {
     let what = "key revision";
     if bytes.is_empty() {
@@ -120,7 +120,7 @@ pub(super) fn check_manifest(known: &BTreeMap<PointId, [u8; 32]>, name: &str, by
     ))
 }
 
-/// Opens what is sealed; the rest is checked as without keys.
+/// Decrypts and decodes a sealed object. Other objects get the same checks as without keys.
 pub(super) fn open(vault: &Vault, name: &str, bytes: &[u8]) -> Result<()> {
     if names::parse_index_segment(name).is_some() {
         for entry in open_segment(vault, name, bytes)? {
@@ -149,7 +149,6 @@ pub(super) fn open(vault: &Vault, name: &str, bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Opens an index segment.
 pub(super) fn open_segment(vault: &Vault, name: &str, bytes: &[u8]) -> Result<Vec<IndexSegmentEntry>> {
     let (header, plain) = open_object(&vault.keyring, ObjectKind::Segment, vault.id, name, bytes)?;
     let entries = segment::decode(&plain.into())?;

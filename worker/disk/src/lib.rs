@@ -1,12 +1,11 @@
 //! Reads disk images and block devices ([`source`]) and writes them ([`sink`]). This crate knows nothing of vaults or jobs.
 //!
 //! `source/raw` reads raw files and devices, and `source/hyperv` reads VHDX and VHD. QEMU reads qcow2, VMDK and VDI (`source/image`), after
-//! `source/header` has checked that they are complete. QEMU writes all image formats. The file's name or a person chooses the format, never
-//! the content.
+//! `source/header` has checked that they are complete. QEMU writes all image formats. The file name or user chooses the format, never the content.
 //!
 //! Raw images in use are read through the page cache with `RWF_NOWAIT`, because direct reads would be slower for them.
 //!
-//! `sink` refuses a target if the restore would do harm. It looks for:
+//! `sink` refuses a target if the restore would cause damage. It looks for:
 //!
 //! - VMs that use the target, by locks (`source/in_use`) and by open files (`source/device_users`);
 //! - other images that need it (`source/above`);

@@ -7,7 +7,6 @@ use tresor_vocabulary::failure::Kind;
 
 use crate::nbd::NbdError;
 
-/// Why a QEMU tool did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum QemuError {
     #[error("{program} is not installed")]
@@ -20,7 +19,7 @@ pub enum QemuError {
     #[error("{program} failed: {message}")]
     Failed {
         program: &'static str,
-        /// The end of what it said, without line breaks.
+        /// The end of its error output, without line breaks.
         message: String,
         cause: Cause,
     },
@@ -37,7 +36,6 @@ pub enum QemuError {
 }
 
 impl QemuError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::NotInstalled { .. } => Kind::Missing,
@@ -49,7 +47,6 @@ impl QemuError {
         }
     }
 
-    /// What a person can do.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Self::NotInstalled { program: "virsh" } => Some("install libvirt-clients"),
@@ -66,24 +63,23 @@ impl QemuError {
     }
 }
 
-/// Why a program ended, as far as it is known.
+/// Why a program failed, as far as known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// Somebody else uses the image.
+    /// Another process has locked the image.
     Locked,
-    /// No space, or no more for this user.
+    /// The disk is full, or the quota is exceeded.
     Full,
     Denied,
     Missing,
-    /// The disk or its server does not work, which may pass.
+    /// An I/O error of the disk or its server, possibly transient.
     Failing,
-    /// Something else, which the message tells.
     Other,
 }
 
 impl Cause {
-    /// Of a complaint. QEMU tells causes as text only: the system's words for an error stand at the end, behind a colon, and what it says of its own locks
-    /// is all that stands there. What is before may hold any path.
+    /// Classifies an error message. QEMU gives causes only as text: the system's error string, or its own lock message, follows the last colon.
+    /// The text before it may contain any path.
     pub(super) fn of(complaint: &str) -> Self {
         let end = complaint.rsplit(": ").next().unwrap_or_default();
         match end.trim_end_matches('.') {
@@ -108,7 +104,7 @@ impl Cause {
             Self::Full => Kind::Full,
             Self::Denied => Kind::Denied,
             Self::Missing => Kind::Missing,
-            // A raw disk has the same kind.
+            // The same error on a raw disk has this kind, too.
             Self::Failing => Kind::Retry,
             Self::Other => Kind::Invalid,
         }

@@ -11,24 +11,24 @@ use crate::nbd::{CONNECTIONS, NbdClient, NbdError, NbdOptions, NbdStream};
 
 const PROGRAM: &str = "qemu-nbd";
 
-/// The longest that opening an image may take: QEMU reads tables first.
+/// The timeout for opening an image; QEMU reads its tables first.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest that a request may take: a slow disk under a busy host, but not a dead one.
+/// The request timeout. It allows for a slow disk on a busy host, but not for a dead one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// The longest that closing may take: everything that is not on disk yet goes there.
+/// The timeout for closing, which flushes all unwritten data.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(900);
-/// How long a server whose connection broke may take to tell why.
+/// After a disconnect, the wait for the server to exit and report why.
 const LAST_WORDS: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// For reading, through the page cache.
     Read,
-    /// For reading, past the page cache.
+    /// For reading with direct I/O.
     ReadDirect,
     Write,
-    /// For filling a new image that nobody else sees yet. Formats ask for their tables to be on disk before data, which costs a multiple and helps nobody
-    /// here: flushes are passed over, and whoever publishes the file syncs it first.
+    /// For filling a new, unpublished image. Flushes are ignored, because the formats' write ordering is several times slower and useless here.
+    /// The file is synced before it is published.
     Fill,
 }
 
@@ -44,9 +44,9 @@ impl QemuExport {
         Self::start(node, access, None).await
     }
 
-    /// The same for reading, with a whole bitmap of the image: its name, and that of its metadata context.
+    /// Opens the image read-only, and also exports a dirty bitmap, given by its name and that of its metadata context.
     ///
-    /// ◆ The node must have no image below it. The server would take a bitmap of that name from there, too.
+    /// ◆ The node must have no backing image, because the server would also take a bitmap of that name from there.
     pub async fn open_marked(node: &Node, bitmap: (&str, String)) -> Result<Self, QemuError> {
         debug_assert!(node.backing.is_none());
         Self::start(node, Access::Read, Some(bitmap)).await
@@ -93,12 +93,12 @@ impl QemuExport {
         }
     }
 
-    /// Finds out why a request failed: if the server has ended, its last words say more.
+    /// Explains a failed request. If the server has exited, its error output is more informative.
     pub async fn explain(&self, error: NbdError) -> QemuError {
         explain(&self.server, error).await
     }
 
-    /// Hangs up and waits until the server has written everything and ended.
+    /// Disconnects, and waits until the server has flushed everything and exited.
     pub async fn close(&self) -> Result<(), QemuError> {
         self.client.disconnect().await;
         match self.server.ended(CLOSE_TIMEOUT).await {
@@ -112,7 +112,7 @@ impl QemuExport {
         }
     }
 
-    /// Ends the server by force, and waits until it is gone: as long as the system writes for it.
+    /// Kills the server, and waits until it has exited. That lasts until the kernel has finished its writes.
     pub async fn kill(&self) {
         self.server.kill();
         while self.server.ended(CLOSE_TIMEOUT).await.is_none() {

@@ -1,4 +1,4 @@
-//! Makes images, and asks what they have.
+//! Creates, inspects and changes images with `qemu-img`.
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const PROGRAM: &str = "qemu-img";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Makes an empty image that grows with its data. `path` is absolute, and an existing file is replaced.
+/// Creates an empty thin-provisioned image. `path` is absolute, and an existing file is replaced.
 pub async fn create(path: &Path, format: DiskFormat, size: u64) -> Result<(), QemuError> {
     // Use absolute paths only. QEMU reads `a:b` as a protocol and an address, but not `/a:b`.
     if !path.is_absolute() || path.to_str().is_none() {
@@ -39,7 +39,7 @@ pub async fn create(path: &Path, format: DiskFormat, size: u64) -> Result<(), Qe
     tool::run(PROGRAM, arguments, CREATE_TIMEOUT).await.map(drop)
 }
 
-/// Writes into a qcow2 image that nobody uses what is below it: the raw disk with this name of QEMU's.
+/// Sets the backing file of an unused qcow2 image to the raw disk that QEMU calls `below`.
 pub async fn stand_on(image: &Path, below: &str) -> Result<(), QemuError> {
     if !image.is_absolute() {
         return Err(QemuError::Name);
@@ -49,12 +49,12 @@ pub async fn stand_on(image: &Path, below: &str) -> Result<(), QemuError> {
     tool::run(PROGRAM, arguments, LOOK_TIMEOUT).await.map(drop)
 }
 
-/// What a qcow2 image has beside its disk.
+/// The metadata of a qcow2 image.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// The bitmaps that it had when it was closed last, without those that were removed since.
+    /// The dirty bitmaps that it had at its last close, without those removed since.
     pub bitmaps: Vec<String>,
-    /// One of them is marked as in use: QEMU has the image open, or was killed.
+    /// A bitmap is flagged `in-use`: QEMU has the image open, or was killed.
     pub is_in_use: bool,
     /// It has internal snapshots.
     pub has_snapshots: bool,
@@ -62,7 +62,7 @@ pub struct Contents {
     pub backing: Option<PathBuf>,
 }
 
-/// Looks into a qcow2 image. Somebody may be using it.
+/// Reads the metadata of a qcow2 image, which may be in use.
 pub async fn contents(image: &Path) -> Result<Contents, QemuError> {
     if !image.is_absolute() {
         return Err(QemuError::Name);

@@ -6,30 +6,30 @@ use serde_json::{Value, json};
 
 use crate::source::DiskFormat;
 
-/// The size of the disk in a VHD. QEMU before version 10 computes it from the geometry of most disks, which is rounded down: their end would be missing.
+/// How QEMU must size a VHD. Before version 10 it uses the rounded-down geometry for most disks, which would cut off their end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VhdSize {
-    /// That which the footer names.
+    /// The size in the footer.
     Named,
     /// The file begins with this number of bytes of the disk. The rest is the footer.
     Fixed(u64),
 }
 
-/// An image file with the images below it.
+/// An image file with its backing chain.
 #[derive(Debug, Clone)]
 pub struct Node {
     /// The file or device; absolute.
     pub path: PathBuf,
     pub format: DiskFormat,
     pub is_device: bool,
-    /// Of a VHD whose size QEMU is told.
+    /// Set for a VHD whose size QEMU must be told.
     pub vhd: Option<VhdSize>,
-    /// The image below. Without one QEMU is told that there is none.
+    /// The backing image. With `None`, QEMU is told explicitly that there is none.
     pub backing: Option<Box<Node>>,
 }
 
 impl Node {
-    /// One image alone.
+    /// An image without a backing file.
     pub fn file(path: &Path, format: DiskFormat) -> Self {
         Self {
             path: path.to_owned(),
@@ -40,12 +40,12 @@ impl Node {
         }
     }
 
-    /// As a pseudo file name, `json:{…}`. None if a path is not UTF-8, which JSON cannot say.
+    /// The node as a `json:{…}` pseudo file name. `None` if a path is not UTF-8, which JSON requires.
     pub(crate) fn pseudo_name(&self, read_only: bool) -> Option<String> {
         let mut value = self.value(read_only)?;
         value["read-only"] = json!(read_only);
         if read_only {
-            // This takes no lock against writers. So somebody can start a machine while we read, and we look for writers ourselves.
+            // This takes no lock against writers. So a VM can start while we read, and we check for writers ourselves.
             value["force-share"] = json!(true);
         } else {
             value["discard"] = json!("unmap");

@@ -1,6 +1,6 @@
-//! Runs our own `qemu-nbd`, and other programs that belong to us.
+//! Runs `qemu-nbd` and other child processes.
 //!
-//! It must never outlive us, not even after `kill -9`, and nobody else may talk to it:
+//! The server must never outlive us, not even after `kill -9`, and no other process may connect to it:
 //! - Before the program starts, we make the socket and queue our connections to it. Then we remove the socket's name,
 //!   and pass the socket on as systemd does. So nobody else can ever connect, and nothing needs cleaning up.
 //! - It runs without `--persistent`, so it ends with its last client.
@@ -29,14 +29,14 @@ use super::{Cause, QemuError};
 
 const PROGRAM: &str = "qemu-nbd";
 
-/// How `setpriv` has its program killed with the thread that starts it.
+/// The `setpriv` options that kill the child when the spawning thread exits.
 const BIND: [&str; 3] = ["--pdeathsig", "KILL", "--"];
 
-/// Ends if we are gone; else becomes the program, with the socket on standard input as descriptor 3.
+/// Exits if the parent is gone. Otherwise execs the program, with the socket from standard input as descriptor 3.
 const START: &str =
     r#"test "$PPID" = "$1" || exit 0; shift; exec 3<&0 </dev/null; export LISTEN_PID=$$ LISTEN_FDS=1; exec "$@""#;
 
-/// The same, and looks after the program from beside it. The name is looked at first: when the program has ended, its number may be another's.
+/// The same, with a background watchdog. It checks the process name first, because the PID may be reused after the program exits.
 const START_WATCHED: &str = r#"test "$PPID" = "$1" || exit 0
 exec 3<&0 </dev/null
 (
@@ -50,17 +50,17 @@ exec 3<&0 </dev/null
 ) &
 shift; export LISTEN_PID=$$ LISTEN_FDS=1; exec "$@""#;
 
-/// The first number of a user that nobody has: systemd's list of such numbers leaves this one and many after it free.
+/// The start of an unused UID range, according to systemd's list of UID ranges.
 const STRANGERS: u32 = 0x7000_0000;
 
-/// Ends if we are gone; else becomes a program that needs no socket. It writes no file of more than 4 GiB.
+/// Exits if the parent is gone. Otherwise execs a program that needs no socket, with a file size limit of 4 GiB.
 const START_PLAIN: &str = r#"test "$PPID" = "$1" || exit 0; shift; ulimit -f 8388608; exec "$@""#;
 
 #[derive(Debug, Clone)]
 pub struct Ended {
     program: &'static str,
     pub(super) is_success: bool,
-    /// What it said last, or its status.
+    /// Its last error message, or its exit status.
     said: Said,
 }
 
@@ -92,10 +92,8 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts it with `arguments` and makes `connections` to it. Blocks for some milliseconds.
-    ///
-    /// # Errors
-    /// `NotInstalled`, `Start`. What is wrong with the arguments or the image shows when the connections close: see [`ended`](Self::ended).
+    /// Starts `qemu-nbd` with `arguments`, and opens `connections` to it. Blocks for some milliseconds.
+    /// Bad arguments or a bad image show only when the connections close: see [`ended`](Self::ended).
     pub(super) fn start(arguments: Vec<String>, connections: usize) -> Result<(Self, Vec<UnixStream>), QemuError> {
         let failed = |source| QemuError::Start {
             program: PROGRAM,
@@ -121,11 +119,7 @@ impl Server {
     }
 
     /// Starts a program that gets no input, as the user `stranger`. Blocks for some milliseconds.
-    ///
-    /// Where `setpriv` cannot bind it, it may outlive us. So it has to end by itself when we are gone.
-    ///
-    /// # Errors
-    /// `NotInstalled`, `Start`.
+    /// Without a working `setpriv`, the program may outlive this process. So it has to exit by itself when its parent is gone.
     pub fn start_plain(program: &'static str, arguments: Vec<OsString>, stranger: Stranger) -> Result<Self, QemuError> {
         let file = tool::find(program).ok_or(QemuError::NotInstalled { program })?;
         let mut command = match binder() {
@@ -144,7 +138,7 @@ impl Server {
         Self::bound(program, command)
     }
 
-    /// Runs a command on a thread of its own, which lives as long as the command.
+    /// Spawns a command from a dedicated thread, which lives as long as the command.
     fn bound(program: &'static str, mut command: Command) -> Result<Self, QemuError> {
         let failed = |source| QemuError::Start { program, source };
         command.stdout(Stdio::null()).stderr(Stdio::piped()).env("LC_ALL", "C");
@@ -161,7 +155,7 @@ impl Server {
         Ok(Self { process, ended })
     }
 
-    /// How it ended, if it does within the time.
+    /// Waits up to `within` for the program to exit.
     pub async fn ended(&self, within: Duration) -> Option<Ended> {
         let mut ended = self.ended.clone();
         // The sender is dropped only after it has reported the end.
@@ -171,13 +165,13 @@ impl Server {
         waited.ok().and_then(|ended| ended.clone())
     }
 
-    /// Ends it by force. It is no error if it ended before.
+    /// Kills the program; does nothing if it has already exited.
     pub fn kill(&self) {
         let _ = rustix::process::pidfd_send_signal(&self.process, Signal::KILL);
     }
 }
 
-/// The `setpriv` of this machine, if it can do what is needed. It is tried once in the life of this process.
+/// This host's `setpriv`, if it supports `--pdeathsig`. It is probed once per process.
 fn binder() -> Option<&'static Path> {
     static BINDER: OnceLock<Option<PathBuf>> = OnceLock::new();
     let can_bind = |setpriv: &PathBuf| can(setpriv, &[]);
@@ -196,7 +190,7 @@ fn can(setpriv: &Path, options: &[String]) -> bool {
     tried.is_ok_and(|status| status.success())
 }
 
-/// The user of a program that reads what is foreign. If we are root, it is one that nobody else is: whatever takes the program over can do nothing on this host.
+/// The user for a program that parses untrusted data. Under root, this is a random unused UID, so a compromised program has no rights on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stranger(Option<u32>);
 
@@ -207,26 +201,26 @@ impl Default for Stranger {
 }
 
 impl Stranger {
-    /// Chooses a new one. Blocks for some milliseconds.
+    /// Chooses a random UID. Blocks for some milliseconds.
     pub fn new() -> Self {
         let stranger = Self(Some(STRANGERS + (u32::from_be_bytes(random_bytes()) >> 8)));
         let is_root = rustix::process::geteuid().is_root();
-        // A container may have few users.
+        // A container may map only a few UIDs.
         match is_root && binder().is_some_and(|setpriv| can(setpriv, &stranger.options())) {
             true => stranger,
             false => Self(None),
         }
     }
 
-    /// Whether it is another user than we are.
+    /// Whether it differs from this process's user.
     pub fn is_other(self) -> bool {
         self.0.is_some()
     }
 
-    /// How `setpriv` starts a program of this user.
+    /// The `setpriv` options that switch to this user.
     fn options(self) -> Vec<String> {
         let Some(number) = self.0 else { return Vec::new() };
-        // Those who may use KVM.
+        // Join the group that may use KVM.
         let group = std::fs::metadata("/dev/kvm").ok().map(|found| found.gid());
         let groups = match group.filter(|group| *group != 0) {
             Some(group) => format!("--groups={group}"),
@@ -236,7 +230,7 @@ impl Stranger {
         vec![user, group, groups, String::from("--no-new-privs")]
     }
 
-    /// Gives the user a folder, with all that is in it now.
+    /// Makes the user the owner of a directory and its current entries.
     pub fn own(self, folder: &Path) -> io::Result<()> {
         if self.is_other() {
             for entry in std::fs::read_dir(folder)? {
@@ -250,7 +244,7 @@ impl Stranger {
 
 type Started = io::Result<OwnedFd>;
 
-/// The life of the child, on a thread of its own.
+/// Spawns the child and waits for it; runs on a dedicated thread.
 fn run(
     program: &'static str,
     mut command: Command,
@@ -264,7 +258,7 @@ fn run(
             return;
         }
     };
-    // Our end of the socket. The connections must break when the child has gone.
+    // Close our copy of the listening socket, so that the connections break when the child exits.
     drop(command);
     let opened = rustix::process::pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
     let unstoppable = opened.is_err();
@@ -293,13 +287,13 @@ fn run(
     ended.send_replace(Some(end));
 }
 
-/// Starts a program that may have huge pages. A guest's memory is one large piece, and much quicker with them. Our own processes do without, and what they start inherits that.
+/// Starts a program with transparent huge pages, which make guest memory much faster. Our own processes disable them, and children inherit that.
 fn with_huge_pages<T>(start: impl FnOnce() -> T) -> T {
-    // The kernel has one switch for all threads.
+    // The setting applies to all threads of the process.
     static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let are_off = rustix::thread::transparent_huge_pages_are_disabled().unwrap_or(false);
-    // An older kernel only refuses these calls.
+    // An older kernel just refuses these calls.
     if are_off {
         let _ = rustix::thread::disable_transparent_huge_pages(false);
     }
@@ -328,7 +322,7 @@ fn read_last(mut from: impl Read, said: &mut Vec<u8>) {
     }
 }
 
-/// A listening socket without a name, and connections that wait in its queue.
+/// An unlinked listening socket, with connections already in its backlog.
 fn private_socket(connections: usize) -> io::Result<(UnixListener, Vec<UnixStream>)> {
     let folder = PrivateFolder::new()?;
     let name = folder.0.join("nbd");
@@ -342,10 +336,10 @@ fn private_socket(connections: usize) -> io::Result<(UnixListener, Vec<UnixStrea
     Ok((listener, streams))
 }
 
-/// Names of sockets have 107 bytes at most.
+/// Unix socket paths have at most 107 bytes.
 const SOCKET_FOLDER_MAX: usize = 60;
 
-/// A folder that only we may enter; gone when dropped.
+/// A temporary directory with mode 0700, removed on drop.
 #[derive(Debug)]
 pub struct PrivateFolder(pub PathBuf);
 
@@ -360,7 +354,7 @@ impl PrivateFolder {
         Self::within(parent)
     }
 
-    /// One for large files, if there is such a place: other temporary folders may be in memory.
+    /// Prefers `/var/tmp`, for large files, because other temporary directories may be in memory.
     pub fn on_disk() -> io::Result<Self> {
         Self::within(Path::new("/var/tmp")).or_else(|_| Self::new())
     }
@@ -374,7 +368,7 @@ impl PrivateFolder {
 
 impl Drop for PrivateFolder {
     fn drop(&mut self) {
-        // At most an empty folder of ours could stay in a temporary place.
+        // At worst, an empty temporary directory stays behind.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -12,10 +12,10 @@ use tokio::process::Command;
 
 use super::{Cause, QemuError};
 
-/// Most of what a program says that is kept.
+/// The most bytes kept of a program's error output.
 pub(super) const SAID_MAX: usize = 16 << 10;
 
-/// Where a program is, by `PATH`.
+/// Finds a program in `PATH`.
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path)
@@ -26,26 +26,24 @@ pub fn find(program: &str) -> Option<PathBuf> {
         })
 }
 
-/// Longest output of a program that is read: the definition of the largest machine has some hundred kilobytes.
+/// The longest program output that is read. The largest VM definition has some hundred kilobytes.
 const OUTPUT_MAX: u64 = 16 << 20;
-/// Longest complaint that is told, characters.
+/// The longest error message that is reported, in characters.
 const COMPLAINT_MAX: usize = 500;
 
-/// How a program ended, and what it said.
 #[derive(Debug)]
 pub struct Output {
-    /// With status 0.
     pub is_success: bool,
-    /// Its status in words.
+    /// The exit status as text.
     pub status: String,
-    /// What it wrote to its standard output.
+    /// Standard output.
     pub said: Vec<u8>,
-    /// What it wrote to its standard error.
+    /// Standard error.
     pub complained: Vec<u8>,
 }
 
 impl Output {
-    /// The last thing that the program complained about, in a line; else its status.
+    /// The last line of standard error, or else the exit status.
     pub fn complaint(&self) -> String {
         let text = String::from_utf8_lossy(&self.complained);
         let last = text.lines().map(str::trim).rfind(|line| !line.is_empty());
@@ -55,7 +53,7 @@ impl Output {
     }
 }
 
-/// Runs a program to its end, whatever that is. Dropping the future kills it.
+/// Runs a program to completion, whatever its exit status. Dropping the future kills it.
 pub async fn output<I>(program: &'static str, arguments: I, timeout: Duration) -> Result<Output, QemuError>
 where
     I: IntoIterator<Item: AsRef<OsStr>>,
@@ -74,7 +72,7 @@ where
     }
 }
 
-/// As [`output`], of any command; none: it took too long, and was killed.
+/// As [`output`], for any command. `None` means that it timed out and was killed.
 pub async fn finish(mut command: Command, timeout: Duration) -> io::Result<Option<Output>> {
     let mut child = command
         .stdin(Stdio::null())
@@ -85,7 +83,7 @@ pub async fn finish(mut command: Command, timeout: Duration) -> io::Result<Optio
         .spawn()?;
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
     let ran = async {
-        // What is longer is not read, and the program then fails to write it.
+        // Output beyond the limit is not read, so the program fails to write it.
         let (said, complained) = tokio::try_join!(read_all(stdout), read_all(stderr))?;
         let status = child.wait().await?;
         Ok::<_, io::Error>(Output {
@@ -109,7 +107,7 @@ async fn read_all(from: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Runs a program that has to succeed, and answers what it said. Dropping the future kills it.
+/// Runs a program that has to succeed, and returns its standard output. Dropping the future kills it.
 pub(super) async fn run<I>(program: &'static str, arguments: I, timeout: Duration) -> Result<Vec<u8>, QemuError>
 where
     I: IntoIterator<Item: AsRef<OsStr>>,
@@ -126,19 +124,19 @@ where
     })
 }
 
-/// What QEMU adds behind a lock that it could not get, on a line of its own.
+/// The extra line that QEMU prints after a lock error.
 const LOCK_HINT: &str = "Is another process using the image";
 
-/// What a program said before it failed.
+/// The error that a failed program reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Said {
-    /// What is worth telling: its last complaint with what it added to that, without its own name and without the node that we gave.
+    /// Its last error message with continuation lines, without the program's name and our `json:` node.
     pub(super) message: String,
     pub(super) cause: Cause,
 }
 
 impl Said {
-    /// Of the end of a program's standard error; `status` is told if there is nothing.
+    /// Parses the end of a program's standard error; falls back to `status` if it is empty.
     pub(super) fn read(program: &str, said: &[u8], status: &str) -> Self {
         let text = String::from_utf8_lossy(said);
         let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
@@ -166,7 +164,7 @@ impl Said {
     }
 }
 
-/// Makes a program of a script. Another process writes it: a file that a thread of this one has open for writing cannot be run.
+/// Installs a shell script. A child process writes it, because a file that any of our threads has open for writing cannot be executed.
 #[cfg(any(test, feature = "testing"))]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 pub fn install(path: &std::path::Path, script: &str) {

@@ -3,11 +3,11 @@
 use super::{SinkError, SinkSpec};
 use crate::source::{Above, DiskFormat, image_above};
 
-/// Images of one chain, each a part of or below the next, that are followed.
+/// The most levels of dependent images that are followed.
 const STEPS_MAX: usize = 8;
 
-/// Refuses a target below another image, because that image would show another disk from then on. A part of an image
-/// may be written raw with the same length, if no image needs the whole.
+/// Refuses a target that is another image's backing file, because that image's content would change.
+/// An extent file may be overwritten raw with the same length, if no other image depends on the image that it belongs to.
 pub(super) fn refuse(spec: &SinkSpec) -> Result<(), SinkError> {
     let failed = |source| SinkError::from_io("look beside", &spec.path, source);
     let mut target = spec.path.clone();

@@ -1,4 +1,4 @@
-//! Begins a new file with all that another one has, without copying it. File systems do that whose files can share blocks, as XFS and btrfs do.
+//! Creates a new file as a reflink clone of another, on file systems such as XFS and btrfs.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -10,13 +10,11 @@ use super::new_file::NewFile;
 use super::{SinkError, SinkSpec};
 use crate::source::in_use;
 
-/// The part of a file system that stays free for others: a machine stops when there is no room for what it writes.
+/// One part in this many of a file system stays free, because a VM stops when its writes find no space.
 const KEPT_FREE: u64 = 20;
 
-/// Clones the file at the target, if the file system can. The clone takes the file's place when it is published. Until then, the file is marked as used.
-///
-/// # Errors
-/// When somebody uses the file, or another image needs it.
+/// Clones the target file, if the file system can. The clone replaces the file when it is published. Until then, the file is marked as in use.
+/// Fails if the file is in use, or another image needs it.
 pub(super) fn of(spec: &SinkSpec) -> Result<Option<NewFile>, SinkError> {
     let path = spec.path.as_path();
     if !can_be_replaced(path) || !has_room(path, 0) {
@@ -28,7 +26,7 @@ pub(super) fn of(spec: &SinkSpec) -> Result<Option<NewFile>, SinkError> {
     };
     let mut new = match NewFile::create(&asked) {
         Ok(new) => new,
-        // No file can be made beside it.
+        // No file can be created in its directory.
         Err(SinkError::Denied { .. } | SinkError::ReadOnly { .. } | SinkError::Full { .. }) => return Ok(None),
         Err(error) => return Err(error),
     };
@@ -48,7 +46,7 @@ pub(super) fn of(spec: &SinkSpec) -> Result<Option<NewFile>, SinkError> {
     Ok(Some(new))
 }
 
-/// Whether the file at a path would probably be cloned: what only a try shows is left out.
+/// Predicts, without trying, whether the file at a path would be cloned.
 pub fn would_be(path: &Path) -> bool {
     /// XFS and btrfs.
     const CLONES: [u32; 2] = [0x5846_5342, 0x9123_683e];
@@ -56,14 +54,14 @@ pub fn would_be(path: &Path) -> bool {
     is_known && can_be_replaced(path) && has_room(path, 0)
 }
 
-/// Whether another file can take the name of this one, and is the same for everybody: it has no other names, and nothing is mounted there.
+/// Whether a rename can replace this file for all its users: it has no other hard links, and is not a mount point.
 fn can_be_replaced(path: &Path) -> bool {
     let has_one_name = std::fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.nlink() == 1);
     let found = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS);
     has_one_name && found.is_ok_and(|found| !found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
-/// Whether a file system has room for what is written to clones there, besides what stays free.
+/// Whether a file system has `room` bytes for writes to clones, beyond its reserve.
 pub fn has_room(path: &Path, room: u64) -> bool {
     rustix::fs::statvfs(path).is_ok_and(|found| {
         let kept = found.f_blocks / KEPT_FREE;

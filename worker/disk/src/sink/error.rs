@@ -9,150 +9,106 @@ use tresor_vocabulary::failure::Kind;
 use crate::qemu::QemuError;
 use crate::source::{DiskFormat, ENCRYPTED, SourceError, io_kind};
 
-/// Why a disk could not be written.
 #[derive(Debug, thiserror::Error)]
 pub enum SinkError {
-    /// There is something at the target already.
     #[error("{} exists", .0.display())]
     Exists(PathBuf),
-    /// The target is not there.
     #[error("{} does not exist", .0.display())]
     Missing(PathBuf),
-    /// The folder of a new target is not there.
+    /// The directory of a new target does not exist.
     #[error("{} does not exist", .0.display())]
     NoFolder(PathBuf),
-    /// No permission.
     #[error("could not {operation} {}: permission denied", path.display())]
     Denied {
-        /// `create`, `write`, …
         operation: &'static str,
-        /// The target.
         path: PathBuf,
     },
-    /// Nobody can write there; or this process cannot, because its unit or container shows it the folder read-only.
+    /// The file system is read-only, or is mounted read-only in this process's systemd unit or container.
     #[error("could not {operation} {}: the file system is read-only", path.display())]
     ReadOnly {
-        /// `create`, `write`, …
         operation: &'static str,
-        /// The target.
         path: PathBuf,
     },
-    /// No space.
     #[error("could not {operation} {}: no space left", path.display())]
     Full {
-        /// `write`, …
         operation: &'static str,
-        /// The target.
         path: PathBuf,
     },
-    /// Less space than will be written.
     #[error("{} has too little space: the restore writes {need} bytes there, but only {free} are free", path.display())]
     NoRoom {
-        /// The target.
         path: PathBuf,
         /// The bytes to write, including those of other disks on the same file system.
         need: u64,
-        /// What is free there, bytes.
         free: u64,
     },
-    /// A folder, socket or pipe.
     #[error("{} is neither a file nor a block device", .0.display())]
     NotADisk(PathBuf),
-    /// Somebody else uses it.
     #[error("{} is in use: {why}", path.display())]
     InUse {
-        /// The target.
         path: PathBuf,
-        /// How that is known.
+        /// How the use was detected.
         why: Cow<'static, str>,
     },
-    /// Other images need what is there.
+    /// Other images depend on the target.
     #[error("{} {} {}", above.display(), if *is_part { "consists of" } else { "needs" }, path.display())]
     Below {
-        /// The target.
         path: PathBuf,
-        /// One of these images.
         above: PathBuf,
-        /// The target is a part of it.
+        /// The target is an extent file of `above`, not its backing file.
         is_part: bool,
     },
-    /// It is read, and cannot be changed.
+    /// The image can be read, but not modified.
     #[error("cannot write to {} in place: {why}", path.display())]
     NotWritable {
-        /// The target.
         path: PathBuf,
-        /// Why.
         why: &'static str,
     },
-    /// The target is not of the disk's size.
     #[error("{} has {have} bytes, but the disk has {need}", path.display())]
     Size {
-        /// The target.
         path: PathBuf,
-        /// Its bytes.
         have: u64,
-        /// Bytes of the disk.
         need: u64,
     },
     /// The format cannot hold this disk, or the target cannot have this format.
     #[error("{} cannot have the format {format}: {why}", path.display())]
     Unsupported {
-        /// The target.
         path: PathBuf,
-        /// The format.
         format: &'static str,
-        /// Why.
         why: &'static str,
     },
-    /// By its name it would be something else.
+    /// The file's extension suggests a format that cannot be written.
     #[error("{} has the name of {what}, which chooses no format; the formats are {}", path.display(), DiskFormat::names())]
     OtherFormat {
-        /// The target.
         path: PathBuf,
-        /// What a file of this name is taken for.
         what: &'static str,
     },
-    /// A range outside the disk was to be written.
     #[error("bytes {offset}+{length} are not inside a disk of {size} bytes")]
     Range {
-        /// Where it starts.
         offset: u64,
-        /// How long it is.
         length: u64,
-        /// Size of the disk.
         size: u64,
     },
-    /// It was finished before.
     #[error("{} is finished", .0.display())]
     Finished(PathBuf),
-    /// The image that is there cannot be written to.
+    /// The existing image cannot be opened for writing.
     #[error("could not open the target")]
     Image {
-        /// What is wrong with it.
         source: Box<SourceError>,
     },
-    /// The operating system.
     #[error("could not {operation} {}", path.display())]
     Io {
-        /// `write`, …
         operation: &'static str,
-        /// The target.
         path: PathBuf,
-        /// What it said.
         source: io::Error,
     },
-    /// The program that writes the image.
     #[error("could not write image {}", path.display())]
     Qemu {
-        /// The target.
         path: PathBuf,
-        /// What went wrong.
         source: QemuError,
     },
 }
 
 impl SinkError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Exists(_)
@@ -173,7 +129,6 @@ impl SinkError {
         }
     }
 
-    /// What a person can do.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Self::Exists(_) => Some("use --overwrite to replace it, or --in-place to write only the differences"),
@@ -198,7 +153,7 @@ impl SinkError {
             Self::Image { source } if matches!(**source, SourceError::Unsupported { why: ENCRYPTED, .. }) => Some(
                 "restore to a new file, and copy that into the image with `qemu-img convert -n` and the image's secret",
             ),
-            // The remedies of the source are about backups.
+            // The source error's hints are about backups, so they do not fit here.
             Self::Image { source } if matches!(**source, SourceError::Cut { .. } | SourceError::Unsupported { .. }) => {
                 Some("use --overwrite instead of --in-place")
             }

@@ -34,15 +34,15 @@ pub(super) struct ImageSink {
     size: u64,
     durable: bool,
     is_zeroed: bool,
-    /// The image is a new VHDX that gets sectors of 4 KiB when QEMU has closed it.
+    /// The image is a new VHDX that is patched to 4 KiB sectors after QEMU has closed it.
     widens: bool,
     export: QemuExport,
     writeback: Arc<Writeback>,
-    /// The file itself, for the page cache's and the disk's sake.
+    /// The image file, for writeback hints and fsync.
     file: Arc<File>,
-    /// What is left to do for a new file. Writers share the lock, `finish` has it alone to its end, also when its future was dropped.
+    /// The unpublished new file. Writers share the lock. `finish` holds it exclusively until done, even if its future is dropped.
     new: Arc<RwLock<Option<NewFile>>>,
-    /// The server has written everything and ended.
+    /// The server has flushed everything and exited.
     closed: AtomicBool,
     finished: AtomicBool,
     is_given_up: Arc<AtomicBool>,
@@ -95,12 +95,12 @@ impl ImageSink {
         })
     }
 
-    /// Writes to a clone of an image that is there, which takes its place. What the image has besides its disk stays, such as snapshots.
+    /// Writes to a clone that later replaces the existing image. The image's other contents, such as snapshots, are kept.
     pub(super) async fn open_clone(spec: &SinkSpec) -> Result<Option<Self>, SinkError> {
         let asked = spec.clone();
         let cloned = blocking(move || {
             let (chain, _, warnings) = look_in_place(&asked)?;
-            // A clone of one file would still write to the others that the image consists of.
+            // A clone of one file would still write to the image's other extent files.
             if chain.node.is_device || !chain.is_one_file_each() {
                 return Ok::<_, SinkError>(None);
             }
@@ -168,7 +168,7 @@ impl ImageSink {
         failed(&self.path, self.export.explain(error).await)
     }
 
-    /// Has the server write everything and end. Called by who has `new` alone.
+    /// Makes the server flush everything and exit. The caller holds `new` exclusively.
     async fn close(&self) -> Result<(), SinkError> {
         if self.closed.load(Ordering::Acquire) {
             return Ok(());
@@ -227,7 +227,7 @@ fn look_in_place(spec: &SinkSpec) -> Result<(Chain, File, Warnings), SinkError> 
     Ok((chain, file, warnings))
 }
 
-/// Bytes of an image's disk that is to hold `size` bytes. What is added reads as zeros.
+/// Rounds `size` up to a disk size that the format allows. The padding reads as zeros.
 fn whole(format: DiskFormat, size: u64) -> u64 {
     match format {
         DiskFormat::VhdFixed => size.next_multiple_of(AZURE_UNIT),
@@ -235,7 +235,7 @@ fn whole(format: DiskFormat, size: u64) -> u64 {
     }
 }
 
-/// Causes that a person knows by their own names get them.
+/// Wraps a QEMU error; a full disk gets its own variant.
 fn failed(path: &Path, source: QemuError) -> SinkError {
     match source.kind() {
         Kind::Full => SinkError::Full {
@@ -344,7 +344,7 @@ impl DiskSink for ImageSink {
     async fn abandon(&self) {
         self.finished.store(true, Ordering::Release);
         self.is_given_up.store(true, Ordering::Release);
-        // A write that is under way gets its answer when the server has gone. The server goes when the system has finished all its writes.
+        // A write in flight returns once the server has exited. The server exits once the kernel has finished all its writes.
         self.export.kill().await;
         let new = self.new.write().await.take();
         blocking(move || drop(new)).await;

@@ -1,6 +1,6 @@
 //! Targets for disks: raw files, block devices, and images of other formats through QEMU.
 //!
-//! Read [`DiskSink`], then `raw` and `image`. `new_file` makes files that get their names at the end, and `clone` begins one with what is there.
+//! Read [`DiskSink`], then `raw` and `image`. `new_file` publishes files by a final rename, and `clone` starts one as a reflink of the target.
 
 mod above;
 mod clone;
@@ -39,18 +39,17 @@ pub struct SinkSpec {
     pub path: PathBuf,
     /// Its format; by extension if none.
     pub format: Option<DiskFormat>,
-    /// Bytes of the disk.
     pub size: u64,
     /// Replaces what is at the path (a new file only; a block device is always overwritten and needs it too).
     pub overwrite: bool,
-    /// Finishes only when everything is on the disk, and lets few dirty pages gather on the way. Without it the system writes when it likes.
+    /// Syncs before finishing, and limits dirty pages meanwhile. Without it, the kernel decides when to write.
     pub durable: bool,
     /// Bytes of a logical sector, if known. Only a new VHDX records them.
     pub sector_size: Option<u32>,
 }
 
 impl SinkSpec {
-    /// A new, durable disk by its extension that replaces nothing.
+    /// A new, durable disk that replaces nothing. Its extension chooses the format.
     pub fn new(path: impl Into<PathBuf>, size: u64) -> Self {
         Self {
             path: path.into(),
@@ -67,7 +66,6 @@ impl SinkSpec {
         self.format() == DiskFormat::Vhdx && self.sector_size == Some(4096) && self.size.is_multiple_of(4096)
     }
 
-    /// The format in which it is written.
     pub fn format(&self) -> DiskFormat {
         self.format.unwrap_or_else(|| DiskFormat::of_path(&self.path))
     }
@@ -75,26 +73,20 @@ impl SinkSpec {
 
 /// A disk to be written, of a size fixed when it was opened.
 ///
-/// Calls may run side by side on ranges that do not overlap. If a future is dropped, its write may go on in the background.
+/// Calls may run concurrently on ranges that do not overlap. If a future is dropped, its write may go on in the background.
 /// If a sink is dropped without [`finish`](Self::finish), no new file remains, and a disk in place keeps what was written.
 #[async_trait]
 pub trait DiskSink: Send + Sync + 'static {
-    /// Bytes of the disk.
     fn size(&self) -> u64;
 
-    /// Whether everything not written yet is known to read as zeros, so that zeros need no call.
+    /// Whether unwritten ranges are known to read as zeros, so that zeroing can be skipped.
     fn is_zeroed(&self) -> bool;
 
-    /// Writes the pieces one behind the other from `offset`, a multiple of 512. Together at most 32 MiB; the end is a multiple of 512 or the disk's.
-    ///
-    /// # Errors
-    /// [`SinkError::Range`] if it reaches beyond the size; those of the disk, by kind.
+    /// Writes the pieces consecutively from `offset`, a multiple of 512. They total at most 32 MiB, and end at a multiple of 512 or the disk's end.
+    /// Fails with [`SinkError::Range`] beyond the size.
     async fn write(&self, offset: u64, data: Vec<Bytes>) -> Result<(), SinkError>;
 
-    /// Writes several runs, each as [`write`](Self::write) would; handing over many at once saves what handing over costs.
-    ///
-    /// # Errors
-    /// As for `write`; runs before the failed one may have been written.
+    /// Writes several runs like [`write`](Self::write), with less overhead per run. After an error, earlier runs may have been written.
     async fn write_runs(&self, runs: Vec<(u64, Vec<Bytes>)>) -> Result<(), SinkError> {
         for (offset, data) in runs {
             self.write(offset, data).await?;
@@ -111,33 +103,27 @@ pub trait DiskSink: Send + Sync + 'static {
     /// Makes everything that was written until now durable. More can be written afterwards.
     async fn sync(&self) -> Result<(), SinkError>;
 
-    /// Makes everything that was written durable and looks whether it can be finished, so that [`finish`](Self::finish) takes but a moment. Nothing can be written
-    /// afterwards.
+    /// Syncs all writes and checks that the sink can finish, so that [`finish`](Self::finish) is quick. Nothing can be written afterwards.
     async fn settle(&self) -> Result<(), SinkError> {
         Ok(())
     }
 
     /// Makes everything durable and, if it is a new file, visible under its name. Nothing can be written afterwards. If the future is dropped it may go on
     /// in the background, until [`abandon`](Self::abandon) returns.
-    ///
-    /// # Errors
-    /// As for `write`; [`SinkError::Exists`] if somebody made the target meanwhile.
+    /// Fails with [`SinkError::Exists`] if another process created the target meanwhile.
     async fn finish(&self) -> Result<(), SinkError>;
 
-    /// What people should know of the target though it is written to.
+    /// Warnings about the target that did not stop the restore.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Gives up. When this returns, no more writes of this sink reach the disk, not even those whose future was dropped. A new file is gone unless it was
-    /// finished, and a disk in place keeps what was written. This waits until the system has finished its writes. Nothing can be written afterwards.
+    /// Aborts, and waits for writes in flight. Afterwards no write of this sink reaches the disk, not even one whose future was dropped.
+    /// A new file is removed unless it was finished, and a disk in place keeps what was written.
     async fn abandon(&self);
 }
 
-/// Makes a new disk, or takes a block device that may be overwritten.
-///
-/// # Errors
-/// By cause: what exists at the target, who uses it, which images need it, and what the format can contain.
+/// Creates a new disk, or opens a block device that may be overwritten. Refuses targets that are in use or that other images need.
 pub async fn create(spec: &SinkSpec) -> Result<Arc<dyn DiskSink>, SinkError> {
     match spec.format() {
         DiskFormat::Raw => {
@@ -148,21 +134,16 @@ pub async fn create(spec: &SinkSpec) -> Result<Arc<dyn DiskSink>, SinkError> {
     }
 }
 
-/// Makes a new file with what `write` writes into it. It gets its name when it is complete and durable.
-///
-/// # Errors
-/// [`SinkError::Exists`] if something has the name, also if that came meanwhile; those of the disk.
+/// Creates a file with the content from `write`, and names it once it is complete and durable.
+/// Fails with [`SinkError::Exists`] if the name is taken, even if that happened meanwhile.
 pub fn make_file(path: &Path, write: impl FnOnce(&File) -> std::io::Result<()>) -> Result<(), SinkError> {
     let new = NewFile::create(&SinkSpec::new(path, 0))?;
     write(&new.file).map_err(|source| SinkError::from_io("write", path, source))?;
     new.publish(true, &AtomicBool::new(false))
 }
 
-/// Clones an existing disk of the same size. The clone is written where it differs, and takes the disk's place when it is finished. None if that cannot be:
-/// then [`open_in_place`] is left.
-///
-/// # Errors
-/// As for [`open_in_place`].
+/// Clones an existing disk of the same size. The clone is written where it differs, and replaces the disk when finished.
+/// `None` if cloning is not possible; fall back to [`open_in_place`] then.
 pub async fn open_clone(spec: &SinkSpec) -> Result<Option<Arc<dyn DiskSink>>, SinkError> {
     let asked = spec.clone();
     match spec.format() {
@@ -177,10 +158,7 @@ pub async fn open_clone(spec: &SinkSpec) -> Result<Option<Arc<dyn DiskSink>>, Si
     }
 }
 
-/// Opens an existing disk of the same size, to write where it differs.
-///
-/// # Errors
-/// By cause: what exists at the target, who uses it, which images need it, and its size.
+/// Opens an existing disk of the same size, to write where it differs. Refuses targets that are in use or that other images need.
 pub async fn open_in_place(spec: &SinkSpec) -> Result<Arc<dyn DiskSink>, SinkError> {
     match spec.format() {
         DiskFormat::Raw => {
@@ -191,8 +169,7 @@ pub async fn open_in_place(spec: &SinkSpec) -> Result<Arc<dyn DiskSink>, SinkErr
     }
 }
 
-/// Refuses a block device that another process has open for writing, whichever way it came to it. Warns where not all processes can be
-/// seen.
+/// Refuses a block device that another process has open for writing, through any device node. Warns if not all processes are visible.
 fn look_for_users(spec: &SinkSpec, file: &File, warnings: &Warnings) -> Result<(), SinkError> {
     let path = spec.path.clone();
     let stat = rustix::fs::fstat(file).map_err(|error| SinkError::from_io("look at", &path, error.into()))?;

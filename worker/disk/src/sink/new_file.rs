@@ -1,7 +1,7 @@
 //! A file that gets its name only when it is complete.
 //!
-//! Until then it is called `.<name>.tresor-<random>.new`, in the same folder. Its writer holds a lock on one byte far
-//! behind its end. Without that lock, the file belongs to a killed process. The next restore to the same target deletes it.
+//! Until then it is called `.<name>.tresor-<random>.new`, in the same directory. Its writer holds a lock on one byte far
+//! beyond its end. A file without that lock was left by a killed process. The next restore to the same target deletes it.
 //!
 //! This is not `flock`, because over NFS that becomes a lock on all bytes (flock(2), NOTES). QEMU locks some of these
 //! bytes itself, and then could not make an image.
@@ -25,23 +25,23 @@ use super::{SinkError, SinkSpec, above};
 use crate::byte_locks::{self, Beside};
 use crate::source::{DiskFormat, Likeness, in_use};
 
-/// Bytes of the target's name that its temporary name repeats: names have 255 at most.
+/// How many bytes of the target's name the temporary name keeps. File names have at most 255.
 const NAME_KEPT: usize = 200;
-/// What temporary names end with. Earlier versions locked files without this ending by `flock`, and would take ours for abandoned.
+/// The suffix of temporary names. Earlier versions locked files without this suffix by `flock`, and would mistake ours for abandoned.
 const ENDING: &[u8] = b".new";
 /// A disk contains secrets, so its owner decides who else may read it.
 const MODE: u32 = 0o600;
-/// What is locked while somebody works on the file: a byte that no disk has.
+/// The byte that the writer locks; it lies beyond the end of any disk.
 const WORKED_ON: RangeInclusive<i64> = 1 << 62..=1 << 62;
 
-/// A new file on its way. Dropped before it is published, it is removed.
+/// A file under construction. It is removed if dropped before it is published.
 #[derive(Debug)]
 pub(super) struct NewFile {
     pub(super) file: File,
-    /// Where it grows; absolute.
+    /// The absolute temporary path.
     pub(super) temporary: PathBuf,
     pub(super) warnings: Warnings,
-    /// Of a clone: the file that it was made of, which is marked as used while this is open.
+    /// For a clone: the original file, which stays marked as in use while this is open.
     pub(super) replaces: Option<File>,
     path: PathBuf,
     overwrite: bool,
@@ -57,7 +57,6 @@ impl Drop for NewFile {
 }
 
 impl NewFile {
-    /// Starts the file of a disk.
     pub(super) fn create(spec: &SinkSpec) -> Result<Self, SinkError> {
         let (path, overwrite) = (spec.path.as_path(), spec.overwrite);
         let failed = |operation| move |source| SinkError::from_io(operation, path, source);
@@ -88,11 +87,11 @@ impl NewFile {
                 .mode(MODE)
                 .open(&temporary)
                 .map_err(failed("create"))?;
-            // Somebody who tidies up holds the lock at this moment, or has removed the file. Then make another one.
+            // Another process's cleanup holds the lock, or has removed the file. Retry with another name.
             let is_taken = matches!(byte_locks::lock(&file, &WORKED_ON, Beside::Alone), Ok(false));
             let is_gone = match rustix::fs::fstat(&file) {
                 Ok(stat) => stat.st_nlink == 0,
-                // NFS reports it in this way.
+                // NFS reports a removed file as stale.
                 Err(error) => error == Errno::STALE,
             };
             if is_taken || is_gone {
@@ -110,8 +109,8 @@ impl NewFile {
         }
     }
 
-    /// Gives the file its name, after its data are durable if the caller wants that. This may take long, and a file that
-    /// was given up meanwhile gets no name. The file gets the owner, permissions and labels of the one that it replaces.
+    /// Renames the file into place, after syncing its data if `durable` is set. The sync may take long, and a file that is
+    /// abandoned meanwhile is not renamed. The file gets the owner, permissions and labels of the one that it replaces.
     pub(super) fn publish(mut self, durable: bool, is_given_up: &AtomicBool) -> Result<(), SinkError> {
         let path = self.path.clone();
         let failed = |operation, source| SinkError::from_io(operation, &path, source);
@@ -139,7 +138,7 @@ impl NewFile {
             rustix::fs::rename(&self.temporary, &path)
         } else {
             match rustix::fs::renameat_with(CWD, &self.temporary, CWD, &path, RenameFlags::NOREPLACE) {
-                // This file system cannot do it. A hard link does not replace a file either.
+                // This file system lacks `RENAME_NOREPLACE`. A hard link does not replace a file either.
                 Err(Errno::INVAL | Errno::NOSYS) => {
                     rustix::fs::link(&self.temporary, &path).and_then(|()| rustix::fs::unlink(&self.temporary))
                 }
@@ -170,7 +169,7 @@ impl NewFile {
     }
 }
 
-/// Whether a path names this very file.
+/// Whether a path refers to this file's inode.
 fn is_at(file: &File, path: &Path) -> bool {
     let identity = |found: Metadata| (found.dev(), found.ino());
     let ours = file.metadata().map(identity);
@@ -178,7 +177,7 @@ fn is_at(file: &File, path: &Path) -> bool {
     matches!((ours, there), (Ok(ours), Ok(there)) if ours == there)
 }
 
-/// Refuses to replace another file than the one that was cloned, or one that somebody writes to in spite of our mark.
+/// Refuses the rename if the target is no longer the cloned file, or has a writer despite our in-use mark.
 fn refuse_other(path: &Path, old: &File) -> Result<(), SinkError> {
     let writer = in_use::writer(old).map_err(|source| SinkError::from_io("look for locks of", path, source))?;
     let why = match is_at(old, path) {
@@ -193,7 +192,7 @@ fn refuse_other(path: &Path, old: &File) -> Result<(), SinkError> {
     })
 }
 
-/// Refuses to replace a file that a VM uses: it would go on with the old one, which nobody finds any more.
+/// Refuses to replace a file that a VM uses, because the VM would keep writing to the unlinked old file.
 fn refuse_used(path: &Path, user: impl FnOnce(&File) -> io::Result<Option<&'static str>>) -> Result<(), SinkError> {
     let Ok(file) = File::open(path) else { return Ok(()) };
     match user(&file) {
@@ -206,8 +205,8 @@ fn refuse_used(path: &Path, user: impl FnOnce(&File) -> io::Result<Option<&'stat
     }
 }
 
-/// Returns a warning if the file at `path` begins like an image of another format than `new`, and its name tells none.
-/// Its machine would open the new file in the old format.
+/// Warns if the target's name has no format extension, and the old file's header shows another format than `new`.
+/// Its VM would open the new file in the old format.
 fn changed_format(path: &Path, new: &File) -> Option<String> {
     if DiskFormat::named_by(path).is_some() {
         return None;
@@ -237,7 +236,7 @@ fn temporary_name(prefix: &[u8]) -> OsString {
     OsString::from_vec(name)
 }
 
-/// Removes what killed processes left of this target. What cannot be removed stays.
+/// Removes this target's temporary files that killed processes left behind. Errors are ignored.
 fn remove_abandoned(folder: &Path, prefix: &[u8]) {
     let Ok(entries) = std::fs::read_dir(folder) else { return };
     for entry in entries.flatten() {
@@ -297,7 +296,7 @@ mod tests {
         assert!(path.exists());
     }
 
-    /// What others find locked of a file on NFS: there a lock of `flock` is one on all bytes.
+    /// The lock that other processes see on NFS, where `flock` locks all bytes.
     fn locked_over_nfs(file: &File) -> Vec<RangeInclusive<u64>> {
         let inode = format!(":{}", file.metadata().unwrap().ino());
         let locks = std::fs::read_to_string("/proc/locks").unwrap();
@@ -374,7 +373,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("web.img");
         let publish = |new: NewFile| new.publish(true, &AtomicBool::new(false));
-        // The server has made the link, and hears of it once more.
+        // The NFS server has made the link, and receives the request again.
         let new = create(&path, false);
         std::fs::hard_link(&new.temporary, &path).unwrap();
         publish(new).unwrap();
@@ -383,7 +382,7 @@ mod tests {
         std::fs::rename(&new.temporary, &path).unwrap();
         publish(new).unwrap();
         assert_eq!(files(folder.path()), 1);
-        // Another's file is another's.
+        // Another process's file does not count as ours.
         std::fs::remove_file(&path).unwrap();
         let new = create(&path, false);
         std::fs::write(&path, "precious").unwrap();

@@ -1,5 +1,4 @@
-//! Gives a new file the owner, group, permissions, access lists and labels of the file that it replaces. So the machine
-//! with that disk can still start.
+//! Copies the owner, group, permissions, ACLs and security labels of a replaced file to the new one, so that its VM can still start.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -9,14 +8,14 @@ use std::path::Path;
 use rustix::fs::{Gid, Mode, Uid, XattrFlags};
 use rustix::io::Errno;
 
-/// The access list. A folder can give one to each new file in it.
+/// The POSIX ACL. A new file may inherit one from its directory.
 const ACCESS_LIST: &str = "system.posix_acl_access";
-/// What the kernel's integrity checks say of the content: the new file has another one.
+/// IMA and EVM attributes describe the old content, so they are not copied.
 const OF_CONTENT: [&str; 2] = ["security.ima", "security.evm"];
-/// Bytes of all names, and of a value, that Linux allows.
+/// Linux's limit on a list of attribute names, and on one value, in bytes.
 const ATTRIBUTE_MAX: usize = 64 << 10;
 
-/// Gives `new` the owner, rights and labels of the file at `path`. If something is not possible, returns a warning, and the restore goes on.
+/// Gives `new` the owner, permissions and labels of the file at `path`. A failure gives a warning, and the restore goes on.
 pub(super) fn keep(path: &Path, new: &File) -> Option<String> {
     let old = std::fs::symlink_metadata(path).ok()?;
     let given = [
@@ -36,7 +35,7 @@ pub(super) fn keep(path: &Path, new: &File) -> Option<String> {
     })
 }
 
-/// Changes first the group, then its rights, and last the owner, because a former owner may change nothing.
+/// Changes the group, then the mode, and the owner last, because a former owner may change nothing.
 fn give_owner(old: &Metadata, new: &File) -> io::Result<()> {
     let now = new.metadata()?;
     // A user who may not change owners must not fail if nothing has to change.
@@ -44,7 +43,7 @@ fn give_owner(old: &Metadata, new: &File) -> io::Result<()> {
         true => Ok(()),
         false => rustix::fs::fchown(new, None, Some(Gid::from_raw(old.gid()))),
     };
-    // The old group's rights are not for another group.
+    // Do not grant the old group's permissions to another group.
     let bits = if group.is_ok() { 0o777 } else { 0o707 };
     rustix::fs::fchmod(new, Mode::from_raw_mode(old.mode() & bits))?;
     if old.uid() != now.uid() {
@@ -72,7 +71,7 @@ fn give_attributes(old: &Path, new: &File) -> io::Result<()> {
     Ok(result?)
 }
 
-/// Names of a file's extended attributes; none where the file system knows none.
+/// The names of a file's extended attributes; empty if the file system does not support them.
 fn names(list: impl FnOnce(&mut [u8]) -> Result<usize, Errno>) -> io::Result<Vec<String>> {
     let names = match value(list) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Vec::new(),
@@ -127,7 +126,7 @@ mod tests {
         let old = File::create(&old_path).unwrap();
         let new = File::create(&new_path).unwrap();
         old.set_permissions(Permissions::from_mode(0o640)).unwrap();
-        // Only root gives files away.
+        // Only root may change a file's owner.
         let is_root = rustix::process::geteuid().is_root();
         if is_root {
             rustix::fs::fchown(&old, Some(Uid::from_raw(107)), Some(Gid::from_raw(108))).unwrap();

@@ -20,11 +20,11 @@ use super::{DiskSink, Extent, SinkError, SinkSpec, above, check_range, clone, lo
 use crate::blocking::blocking;
 use crate::source::{DiskFormat, in_use};
 
-/// Pieces of one call; the system takes 1024.
+/// Buffers per `pwritev` call; the kernel allows 1024.
 const PIECES_MAX: usize = 512;
-/// Zeros of one call where no hole can be made.
+/// Bytes of zeros per write where no hole can be punched.
 const ZEROS: usize = 1 << 20;
-/// Devices zero in whole blocks only; none has larger ones.
+/// Devices zero only whole blocks, and no device has larger ones.
 const DEVICE_BLOCK: u64 = 4096;
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ struct Inner {
     writeback: Writeback,
     turn: Arc<tokio::sync::Mutex<()>>,
     warnings: Warnings,
-    /// None after `finish`. Writers share it, and `finish` needs it alone. So neither `finish` nor `abandon` can overtake a write whose future was dropped.
+    /// `None` after `finish`. Writers share the lock. `finish` and `abandon` lock exclusively, so neither overtakes a write whose future was dropped.
     target: RwLock<Option<Target>>,
     is_given_up: AtomicBool,
 }
@@ -63,7 +63,7 @@ impl Target {
 }
 
 impl RawSink {
-    /// Makes a new file, or takes a block device that may be overwritten.
+    /// Creates a new file, or opens a block device that may be overwritten.
     pub(super) fn create(spec: &SinkSpec) -> Result<Self, SinkError> {
         if is_device(&spec.path) {
             if !spec.overwrite {
@@ -79,7 +79,7 @@ impl RawSink {
         Ok(Self::new(spec, Target::New(new), true, false, warnings))
     }
 
-    /// Writes to a clone of a file that is there, which takes its place.
+    /// Writes to a clone that later replaces the existing file.
     pub(super) fn open_clone(spec: &SinkSpec) -> Result<Option<Self>, SinkError> {
         let Some(new) = clone::of(spec)? else {
             return Ok(None);
@@ -103,7 +103,7 @@ impl RawSink {
         let stat = rustix::fs::stat(path).map_err(|e| failed(e.into()))?;
         let (is_device, flags) = match FileType::from_raw_mode(stat.st_mode) {
             FileType::RegularFile => (false, OFlags::empty()),
-            // Open it exclusively. Then the system lets nobody mount it meanwhile, and refuses if somebody has mounted it.
+            // With `O_EXCL`, the kernel refuses a mounted device, and prevents mounts while it is open.
             FileType::BlockDevice => (true, OFlags::EXCL),
             _ => return Err(SinkError::NotADisk(path.clone())),
         };
@@ -219,8 +219,7 @@ impl DiskSink for RawSink {
         let inner = Arc::clone(&self.inner);
         blocking(move || {
             let read = |file: &File| {
-                // Several segments are read side by side, which the system takes for random access. Without this hint it would fetch little at a time. A disk
-                // that does not take the hint is read all the same.
+                // Concurrent segment reads look like random access, so without this hint the kernel would read ahead little. Its failure is harmless.
                 let _ = fadvise(file, offset, NonZeroU64::new(buffer.len() as u64), Advice::WillNeed);
                 file.read_exact_at(&mut buffer, offset)
             };
@@ -239,7 +238,7 @@ impl DiskSink for RawSink {
         }
         let inner = Arc::clone(&self.inner);
         blocking(move || {
-            // As in `finish`, this waits for running writes, and a caller that gives up waits for it.
+            // As in `finish`, this waits for running writes, and `abandon` waits for it.
             let target = inner.target.write().unwrap_or_else(std::sync::PoisonError::into_inner);
             let synced = target.as_ref().map_or(Ok(()), |target| target.file().sync_all());
             synced.map_err(|source| SinkError::from_io("sync", &inner.path, source))
@@ -254,7 +253,7 @@ impl DiskSink for RawSink {
     async fn finish(&self) -> Result<(), SinkError> {
         let inner = Arc::clone(&self.inner);
         blocking(move || {
-            // Wait for writes that still run in the background, and hold the lock until everything is done. So a caller that gives up waits for that, too.
+            // Wait for background writes, and hold the lock until everything is done. So `abandon` waits for that, too.
             let mut target = inner.target.write().unwrap_or_else(std::sync::PoisonError::into_inner);
             match target.take() {
                 Some(Target::New(new)) => new.publish(inner.durable, &inner.is_given_up),
@@ -331,7 +330,7 @@ fn zero_device(file: &File, extent: Extent) -> io::Result<()> {
     write_zeros(file, middle)
 }
 
-/// Whether the system did it; false if it does not know how.
+/// Calls `fallocate`; false if the operation is not supported.
 fn allocate(file: &File, flags: FallocateFlags, extent: Extent) -> io::Result<bool> {
     loop {
         match rustix::fs::fallocate(file, flags, extent.offset, extent.length) {

@@ -1,15 +1,15 @@
-//! Warnings about a target that the restore uses in spite of them.
+//! Warnings about a target that do not stop the restore.
 
 use std::sync::{Arc, Mutex};
 
 use crate::blocking::lock;
 
-/// Sentences about one target. Clones are of the same ones.
+/// The warnings about one target. Clones share the list.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Warnings(Arc<Mutex<Vec<String>>>);
 
 impl Warnings {
-    /// Adds one, and logs it: who watches now hears of it now.
+    /// Adds a warning, and also logs it at once.
     pub(super) fn add(&self, text: String) {
         tracing::warn!("{text}");
         lock(&self.0).push(text);

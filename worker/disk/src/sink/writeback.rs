@@ -1,11 +1,11 @@
-//! Keeps the number of unwritten pages low.
+//! Keeps the number of dirty pages low.
 
 use std::fs::File;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::Advice;
 
-/// Written bytes between two kicks. Each walks through the pages of the file that are cached: at 32 MiB that took a twelfth of a restore.
+/// Bytes written between two writeback hints. Each hint scans the file's cached pages; at 32 MiB that took a twelfth of a restore's time.
 const STEP: u64 = 128 << 20;
 /// The first 256 MiB of a file have shorter steps. Otherwise the disk would be idle at first, and the sync at the end would wait that much longer.
 const FIRST_STEP: u64 = 16 << 20;
@@ -18,11 +18,11 @@ pub(super) struct Writeback {
 }
 
 impl Writeback {
-    /// Counts bytes that were written; now and then starts the writing back. May block while the disk's queue is full, which is what slows writers down.
+    /// Counts written bytes, and starts writeback after each step. May block while the disk's queue is full, which throttles writers.
     pub(super) fn wrote(&self, file: &File, bytes: u64) {
         let before = self.written.fetch_add(bytes, Ordering::Relaxed);
         if is_due(before, before + bytes) {
-            // Linux starts to write changed pages of the range, and drops clean ones. This is only advice, so the kernel may ignore it.
+            // Linux starts writeback of the range's dirty pages, and drops clean ones. This is only advice, so the kernel may ignore it.
             let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
         }
     }

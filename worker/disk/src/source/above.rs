@@ -1,8 +1,7 @@
-//! Finds images that need another file, because it is below them or a part of them. Writing to that file would damage them.
+//! Finds images that use a file as their backing file or extent file. Writing to that file would damage them.
 //!
-//! It looks only into the file's own folder, because tools put the images of one chain there. It believes the beginning
-//! of an image whatever its name is, because overlays have any name. A guest can write such a beginning into its own
-//! disk. Then a restore is refused with the name of that disk, and nothing is harmed.
+//! It searches only the file's own directory, because tools put the images of one chain there. It trusts headers regardless of file names, because
+//! overlays can have any name. A guest can forge a header in its own disk. Then a restore is refused, naming that disk, and nothing is damaged.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -14,7 +13,7 @@ use rustix::fs::OFlags;
 use super::header::{self, Facts, HeaderError};
 use super::{DiskFormat, hyperv};
 
-/// What images begin with.
+/// The magic bytes of image formats.
 const BEGINNINGS: [(&[u8], DiskFormat); 5] = [
     (b"QFI\xfb", DiskFormat::Qcow2),
     (b"KDMV", DiskFormat::Vmdk),
@@ -23,15 +22,15 @@ const BEGINNINGS: [(&[u8], DiskFormat); 5] = [
     (b"conectix", DiskFormat::Vhd),
 ];
 
-/// An image that needs the file in question.
+/// An image that depends on the target file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Above {
     pub path: PathBuf,
-    /// The file is a part of it, and not an image on which it stands.
+    /// The target is one of its extent files, not its backing file.
     pub(crate) has_part: bool,
 }
 
-/// The first image beside `target` that needs it. Images that cannot be read need nothing.
+/// The first image in `target`'s directory that depends on it. Unreadable images are skipped.
 pub(crate) fn image_above(target: &Path) -> io::Result<Option<Above>> {
     let target = target.canonicalize()?;
     let wanted = identity(&target.metadata()?);
@@ -44,7 +43,7 @@ pub(crate) fn image_above(target: &Path) -> io::Result<Option<Above>> {
             .metadata()
             .is_ok_and(|found| identity(&found) == wanted)
     };
-    // Images of Hyper-V recognise each other by more than names, so read what the image says about itself.
+    // Hyper-V images also identify their parent by id, so parse the target's own header.
     let base = open_image(&target).and_then(|(file, format)| hyperv_image(&file, format));
     for entry in folder.read_dir()?.flatten() {
         let path = entry.path();
@@ -70,7 +69,7 @@ fn identity(found: &Metadata) -> (u64, u64) {
     (found.dev(), found.ino())
 }
 
-/// Opens a file that begins like an image.
+/// Opens a file that starts with an image's magic bytes.
 fn open_image(path: &Path) -> Option<(File, DiskFormat)> {
     // The entry may have become a pipe since.
     let flags = OFlags::NONBLOCK.bits() as i32;
@@ -88,8 +87,8 @@ fn hyperv_image(file: &File, format: DiskFormat) -> Option<hyperv::Image> {
     hyperv::parse(format, file.metadata().ok()?.len(), &read).ok()
 }
 
-/// The possible names of the image below, of which the first existing one counts, and the names of an image's parts.
-/// `base` is the image itself, if it is one of Hyper-V.
+/// The candidate names of an image's backing file, of which the first existing one counts, and the names of its extent files.
+/// `base` is the parsed target, if that is a Hyper-V image.
 fn needs(file: &File, format: DiskFormat, base: Option<&hyperv::Image>) -> Option<(Vec<String>, Vec<String>)> {
     if let Some(image) = hyperv_image(file, format) {
         return Some((image.names_below(base).to_vec(), Vec::new()));
@@ -140,7 +139,7 @@ mod tests {
         for free in ["other.base", "web.snap1", "a.vmdk"] {
             assert_eq!(above(free), None, "{free}");
         }
-        // By another way to the same file.
+        // Through another path to the same file.
         std::os::unix::fs::symlink(at("web.base"), at("link")).unwrap();
         assert_eq!(above("link"), Some((at("web.snap1"), false)));
     }

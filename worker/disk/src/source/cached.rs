@@ -1,4 +1,4 @@
-//! Is a disk in the page cache? Then reading the cache is quicker, and changes little there. Any other disk would push the guests' data out of it.
+//! Detects whether a disk is in the page cache, where buffered reads are faster and evict little. For other disks they would evict the guests' data.
 
 use std::io::IoSliceMut;
 
@@ -8,10 +8,9 @@ use tresor_vocabulary::ids::random_bytes;
 
 use super::change_check::Watched;
 
-/// Places at which a file is asked whether it is cached.
 const CACHE_SAMPLES: u64 = 64;
 
-/// Asks at some places whether most of the file is cached. The kernel then brings in these pages, so each look takes other places.
+/// Samples whether most of the file is cached. Sampling makes the kernel load these pages, so each call uses other offsets.
 pub(super) fn is_cached(watched: &Watched) -> bool {
     let file = &watched.file;
     let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
@@ -25,7 +24,7 @@ pub(super) fn is_cached(watched: &Watched) -> bool {
         asked += 1;
         let mut byte = [0];
         let read = rustix::io::preadv2(file, &mut [IoSliceMut::new(&mut byte)], place, ReadWriteFlags::NOWAIT);
-        // Linux 5.9 and 5.10 may say 0 if nothing is cached.
+        // Linux 5.9 and 5.10 may return 0 if nothing is cached.
         cached += u64::from(read == Ok(1));
     }
     cached * 4 >= asked * 3

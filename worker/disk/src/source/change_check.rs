@@ -10,7 +10,7 @@ use rustix::fs::{FileType, Stat};
 use super::device_users::{self, Users};
 use super::{SourceError, Steadiness, in_use};
 
-/// What a file or device looked like at one moment.
+/// A snapshot of the metadata of a file or device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Look {
     device: u64,
@@ -22,16 +22,15 @@ struct Look {
     sectors_written: Option<u64>,
 }
 
-/// A file or device that is open, and what it looked like then.
+/// An open file or device, with its metadata at the time of opening.
 #[derive(Debug)]
 pub struct Watched {
     pub path: PathBuf,
     pub file: File,
     pub kind: FileType,
-    /// Bytes of the file or device.
     pub size: u64,
     first: Look,
-    /// How it was known at the start that somebody writes to it.
+    /// How a writer was detected at opening, if there was one.
     live: Option<Cow<'static, str>>,
 }
 
@@ -39,7 +38,7 @@ impl Watched {
     /// Opens a file or block device for reading.
     pub fn open(path: &Path, allow_live: bool) -> Result<Self, SourceError> {
         let failed = |operation| move |source| SourceError::from_io(operation, path, source);
-        // Opening a pipe would wait for its other end, so ask first.
+        // Opening a FIFO would block, so check the file type first.
         let found = rustix::fs::stat(path).map_err(|e| failed("open")(e.into()))?;
         let kind = FileType::from_raw_mode(found.st_mode);
         if !matches!(kind, FileType::RegularFile | FileType::BlockDevice) {
@@ -80,13 +79,13 @@ impl Watched {
         })
     }
 
-    /// What no other file has.
+    /// The device and inode numbers.
     pub fn identity(&self) -> (u64, u64) {
         (self.first.device, self.first.inode)
     }
 
-    /// A text that differs after any later write to the file. None for a device, and for a file that was written to just now: on a file system with coarse times,
-    /// the next write could get the same time.
+    /// A text that differs after any later write to the file. `None` for a device, and for a file that was just written:
+    /// with coarse timestamps, the next write could get the same time.
     pub fn stamp(&self) -> Option<String> {
         const SETTLED_SECONDS: i64 = 3;
         let Look {
@@ -106,7 +105,7 @@ impl Watched {
         })
     }
 
-    /// Compares with how it looked when it was opened.
+    /// Checks for writers, and for changes since the file was opened.
     pub(crate) fn steadiness(&self) -> Result<Steadiness, SourceError> {
         let failed = |source| SourceError::from_io("look at", &self.path, source);
         let changed = |why: &str| {
@@ -164,9 +163,9 @@ pub(super) fn all_steady<'a>(files: impl IntoIterator<Item = &'a Watched>) -> Re
     Ok(Steadiness::Steady)
 }
 
-/// How it is known that somebody writes to this file or device, if anybody does.
+/// Describes a current writer of this file or device, if one is detected.
 ///
-/// Whoever may not look at other processes does not see a machine that uses the device under another name. But its
+/// Without access to other processes, this misses a VM that uses the device through another node. But its
 /// writes during the backup are noticed ([`Watched::steadiness`]), so the backup shows one state of the disk.
 fn writer(file: &File, kind: FileType) -> io::Result<Option<Cow<'static, str>>> {
     let locked = in_use::writer(file)?;

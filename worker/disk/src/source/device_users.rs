@@ -1,8 +1,8 @@
 //! Finds processes that have a block device open for writing.
 //!
-//! Locks on a device are visible only to those who opened the same file in `/dev`, and libvirt gives each of its machines its
-//! own `/dev`. But all these files have the same device number. So this module looks at the open files of all processes. If
-//! it may not see all of them, it says so, because then nobody knows whether a running machine uses the device.
+//! Locks on a device are visible only through the same node in `/dev`, and libvirt gives each VM its own `/dev`.
+//! But all these nodes have the same device number, so this module scans the open files of all processes.
+//! If it cannot see all processes, it reports that, because a running VM might then use the device unnoticed.
 //!
 //! A program such as `qemu-nbd --connect` or `nbd-client` keeps its network disk (`/dev/nbd0`) open for writing while the disk is attached.
 //! It provides the device and does not use it. The kernel tells which of its threads does so (`pid_show` in `drivers/block/nbd.c` of Linux).
@@ -15,24 +15,23 @@ use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, major, minor};
 
-/// The first namespace of processes, in which all are seen: `PROC_PID_INIT_INO` of Linux (`include/linux/proc_ns.h`).
+/// The initial PID namespace, which sees all processes: `PROC_PID_INIT_INO` of Linux (`include/linux/proc_ns.h`).
 const ALL_PROCESSES: &str = "pid:[4026531836]";
-/// Programs that look after disks open them for a moment. Only a program that still has it open after this many looks uses it.
+/// Disk management tools open devices briefly. Only a program that still has the device open after this many scans counts as a user.
 const LOOKS: u32 = 10;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Users {
-    /// Nobody else writes to it.
+    /// No other process has it open for writing.
     None,
     /// A process has it open for writing: a phrase that names it.
     Writer(String),
-    /// Nobody was seen, and not all processes could be looked at.
+    /// No writer was found, but not all processes were visible.
     Unknown,
 }
 
-/// Looks for processes that have the device with this number open for writing. A partition of it, or the disk of a
-/// partition, counts, too. Takes a second if there is one.
+/// Finds processes that have this device, one of its partitions or its parent disk open for writing. Takes a second if there is one.
 pub(crate) fn look(device: u64) -> Users {
     let all = Path::new("/sys/dev/block");
     let devices = related(all, (major(device), minor(device)));
@@ -64,14 +63,14 @@ fn related(devices: &Path, device: (u32, u32)) -> BTreeSet<(u32, u32)> {
     related
 }
 
-/// The number of the device that a folder of `/sys` is about.
+/// The major and minor number of the device with this sysfs directory.
 fn number(folder: &Path) -> Option<(u32, u32)> {
     let text = fs::read_to_string(folder.join("dev")).ok()?;
     let (major, minor) = text.trim().split_once(':')?;
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// The threads that answer for these devices: those of network disks.
+/// The threads that serve these devices, if they are NBD devices.
 fn servers(all: &Path, devices: &BTreeSet<(u32, u32)>) -> Vec<String> {
     let thread = |(major, minor): &(u32, u32)| fs::read_to_string(all.join(format!("{major}:{minor}/pid"))).ok();
     let threads = devices.iter().filter_map(thread);
@@ -81,7 +80,7 @@ fn servers(all: &Path, devices: &BTreeSet<(u32, u32)>) -> Vec<String> {
 fn look_once(processes: &Path, devices: &BTreeSet<(u32, u32)>, servers: &[String]) -> Users {
     let space = fs::read_link(processes.join("self/ns/pid"));
     let mut is_all = space.is_ok_and(|space| space == Path::new(ALL_PROCESSES));
-    // If the processes of others are hidden, the first one is, too.
+    // If other users' processes are hidden, PID 1 is hidden, too.
     is_all &= processes.join("1").exists();
     for entry in fs::read_dir(processes).into_iter().flatten().flatten() {
         let Some(process) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
@@ -105,7 +104,7 @@ fn look_once(processes: &Path, devices: &BTreeSet<(u32, u32)>, servers: &[String
     if is_all { Users::None } else { Users::Unknown }
 }
 
-/// A process that ends while it is looked at.
+/// Whether the error means that the process exited during the scan.
 fn has_ended(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
 }
@@ -113,7 +112,7 @@ fn has_ended(error: &io::Error) -> bool {
 fn writes_to(process: &Path, devices: &BTreeSet<(u32, u32)>) -> io::Result<bool> {
     for file in fs::read_dir(process.join("fd"))? {
         let file: PathBuf = file?.path();
-        // Of the open file itself, whatever its name has become. A server of files that does not answer is not waited for.
+        // Stat the open file itself, even if it was renamed. Do not wait for an unresponsive file server.
         let found = rustix::fs::statx(
             CWD,
             &file,
@@ -121,7 +120,7 @@ fn writes_to(process: &Path, devices: &BTreeSet<(u32, u32)>) -> io::Result<bool>
             StatxFlags::TYPE | StatxFlags::MODE,
         );
         let Ok(found) = found else {
-            // It was closed, or only its user may look at it (FUSE): that is no device. Whoever may not even read the link knows nothing of this process:
+            // The file was closed, or only its owner may stat it (FUSE), so it is no device. But an unreadable link leaves this process unknown:
             // `CAP_DAC_READ_SEARCH` shows the list of open files, and not the files.
             if is_refused(&file) {
                 return Err(io::ErrorKind::PermissionDenied.into());
@@ -141,8 +140,7 @@ fn writes_to(process: &Path, devices: &BTreeSet<(u32, u32)>) -> io::Result<bool>
     Ok(false)
 }
 
-/// Whether a link may not be read. Linux refuses it, too, when the process ends at that moment, and finds no such process the next time. Where it does find
-/// one, nobody knows what the file was.
+/// Whether reading a link is denied. Linux also denies it while the process exits, so read again to see whether the process is gone.
 fn is_refused(link: &Path) -> bool {
     let is_denied = fs::read_link(link).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
     is_denied && !fs::read_link(link).is_err_and(|error| has_ended(&error))
@@ -201,7 +199,7 @@ mod tests {
         let device = BTreeSet::from([(43, 0)]);
         let servers = servers(&at("devices"), &device);
         assert_eq!(servers, ["5000001"]);
-        // What a process has open that nobody may look at is not known. Nobody looks at what the one has open that answers: by a thread of its own.
+        // An unreadable process gives `Unknown`. The process with the serving thread is skipped.
         fs::create_dir_all(at("processes/self/ns")).unwrap();
         std::os::unix::fs::symlink(ALL_PROCESSES, at("processes/self/ns/pid")).unwrap();
         fs::create_dir_all(at("processes/1/fd")).unwrap();
@@ -254,7 +252,7 @@ mod tests {
         let this = std::env::current_exe().unwrap();
         let this = this.to_str().unwrap();
         if !run(&[this, "--list"]).status.success() {
-            // Only root gives capabilities away, and not in every container.
+            // Only root can grant capabilities, and not in every container.
             return;
         }
         let name = "source::device_users::tests::who_may_only_list_the_open_files_of_others_does_not_know";

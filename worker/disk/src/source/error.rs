@@ -9,152 +9,109 @@ use tresor_vocabulary::failure::Kind;
 use super::{DiskFormat, Likeness};
 use crate::qemu::QemuError;
 
-/// Why a disk could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// There is no such file.
     #[error("{} does not exist", .0.display())]
     Missing(PathBuf),
-    /// No permission.
     #[error("could not {operation} {}: permission denied", path.display())]
     Denied {
-        /// `open`, `read`, …
         operation: &'static str,
-        /// The file.
         path: PathBuf,
     },
-    /// A folder, socket or pipe.
     #[error("{} is neither a file nor a block device", .0.display())]
     NotADisk(PathBuf),
-    /// It has no bytes.
     #[error("{} is empty", .0.display())]
     Empty(PathBuf),
-    /// Larger than a recipe can name.
+    /// Larger than a recipe can describe.
     #[error("{} has {size} bytes, but the largest possible disk has {max}", path.display())]
     TooLarge {
-        /// The path.
         path: PathBuf,
-        /// Bytes of it.
         size: u64,
-        /// The bound.
         max: u64,
     },
-    /// Somebody writes to it.
+    /// Another process writes to it.
     #[error("{} is in use: {why}", path.display())]
     InUse {
-        /// The file or device.
         path: PathBuf,
-        /// How that is known.
+        /// How the writer was detected.
         why: Cow<'static, str>,
     },
-    /// The file became shorter than it was when it was opened.
     #[error("{} now ends at byte {at}, but had {size} bytes when it was opened", path.display())]
     Shrunk {
-        /// The file.
         path: PathBuf,
-        /// Where a read found its end.
         at: u64,
-        /// Its size when it was opened.
         size: u64,
     },
-    /// Not an image of its format, or a damaged one.
     #[error("{} is not a valid {format} image: {why}", path.display())]
     Malformed {
-        /// The image.
         path: PathBuf,
-        /// As which it was read.
         format: &'static str,
-        /// What is wrong.
         why: String,
     },
-    /// The end of the image is missing.
+    /// The image is truncated.
     #[error("{} is incomplete: at least {missing} bytes are missing at its end", path.display())]
     Cut {
-        /// The image, or a part of it.
+        /// The image, or one of its extent files.
         path: PathBuf,
-        /// Bytes that its tables refer to behind its end.
+        /// How far its tables point beyond the end of the file, in bytes.
         missing: u64,
     },
-    /// A form of image that is not read.
     #[error("cannot read {}: {why}", path.display())]
     Unsupported {
-        /// The image.
         path: PathBuf,
-        /// What it is.
         why: &'static str,
-        /// What a person can do about it.
         remedy: Option<&'static str>,
     },
-    /// Nothing says how to read the file, and it begins like something else than a disk.
+    /// No format was declared, and the file's first bytes do not look like a raw disk.
     #[error("{} would be stored as a raw disk, but begins like {likeness}", path.display())]
     Undeclared {
-        /// The file.
         path: PathBuf,
-        /// What it begins like.
         likeness: Likeness,
     },
-    /// A restore in place has begun to write it, and did not finish.
+    /// An in-place restore to this disk began, and did not finish.
     #[error("{} is unfinished: a restore of point {point} began to write it at {since}", path.display())]
     Unfinished {
-        /// The disk.
         path: PathBuf,
-        /// What it was to become.
         point: String,
-        /// When that began.
         since: String,
     },
-    /// The image does not say how the one below it is to be read.
+    /// The image does not declare the format of its backing file.
     #[error("{} needs {base:?}, but does not name the format of that file", path.display())]
     UndeclaredBase {
-        /// The image.
         path: PathBuf,
-        /// The image below as this one names it.
+        /// The backing file's name, as stored in the image.
         base: String,
     },
-    /// The image names another file that it may not name.
+    /// The image refers to a file that may not be followed.
     #[error("{} refers to {refers_to:?}: {why}", path.display())]
     Reference {
-        /// The image.
         path: PathBuf,
-        /// The other file as the image has it.
+        /// The other file's name, as stored in the image.
         refers_to: String,
-        /// Why it is not followed.
         why: &'static str,
         /// Whether the caller may permit it (`allow_backing`).
         permissible: bool,
     },
-    /// A range outside the disk was asked for.
     #[error("bytes {offset}+{length} are not inside a disk of {size} bytes")]
     Range {
-        /// Where it starts.
         offset: u64,
-        /// How long it is.
         length: u64,
-        /// Size of the disk.
         size: u64,
     },
-    /// The operating system.
     #[error("could not {operation} {}", path.display())]
     Io {
-        /// `read`, …
         operation: &'static str,
-        /// The file.
         path: PathBuf,
-        /// What it said.
         source: io::Error,
     },
-    /// The program that reads the image.
     #[error("could not read image {}", path.display())]
     Qemu {
-        /// The image.
         path: PathBuf,
-        /// What went wrong.
         source: QemuError,
     },
 }
 
 impl SourceError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Missing { .. } => Kind::Missing,
@@ -174,7 +131,6 @@ impl SourceError {
         }
     }
 
-    /// What a person can do.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Self::InUse { .. } => Some(
@@ -205,7 +161,7 @@ impl SourceError {
         }
     }
 
-    /// The option of `tresor backup` and `tresor item protect` with which a person can answer.
+    /// The option of `tresor backup` and `tresor item protect` that resolves this error.
     pub fn option(&self) -> Option<&'static str> {
         match self {
             Self::InUse { .. } => Some("--allow-live"),
@@ -236,7 +192,7 @@ impl SourceError {
     }
 }
 
-/// What helps against an error of the operating system.
+/// Classifies an operating system error by its remedy.
 pub fn io_kind(error: &io::Error) -> Kind {
     match error.kind() {
         io::ErrorKind::FileTooLarge => Kind::Full,

@@ -1,4 +1,4 @@
-//! Reads the first sector of a disk without QEMU, also while a machine uses the disk. That costs a few reads of its image.
+//! Reads the first sector of a disk without QEMU, even while a VM uses the disk. That costs a few reads of its image.
 
 use std::fs::File;
 use std::io;
@@ -12,9 +12,6 @@ use super::{DiskFormat, hyperv};
 const SECTOR: usize = 512;
 
 /// The first sector of a disk. Empty if its image has no data there, or if the file is no image of this format.
-///
-/// # Errors
-/// Those of the file.
 pub(crate) fn first_sector(path: &Path, format: DiskFormat) -> io::Result<Vec<u8>> {
     match look(path, format) {
         Err(HeaderError::Io(error)) => Err(error),
@@ -40,9 +37,9 @@ fn look(path: &Path, format: DiskFormat) -> Result<Vec<u8>, HeaderError> {
     place.map_or_else(|| Ok(Vec::new()), |place| read(place, SECTOR))
 }
 
-/// Looks at the file that holds the first part of an image.
+/// Reads the first sector from an image's first extent file.
 fn look_at_part(image: &Path, part: &ExtentFile) -> Result<Vec<u8>, HeaderError> {
-    // The name is foreign text. A longer path could lead to any file of this host.
+    // The name is untrusted. With a slash, it could lead to any file of this host.
     if part.name.contains('/') {
         return Err(io::Error::from(io::ErrorKind::Unsupported).into());
     }
@@ -58,7 +55,7 @@ fn look_at_part(image: &Path, part: &ExtentFile) -> Result<Vec<u8>, HeaderError>
 fn reader(file: &File) -> impl Fn(u64, usize) -> Result<Vec<u8>, HeaderError> {
     move |offset, length| match i64::try_from(offset) {
         Ok(_) => Ok(read_up_to(file, offset, length)?),
-        // No file is so long, and the system would call the number invalid.
+        // No file is that long, and the kernel would reject the offset.
         Err(_) => Ok(Vec::new()),
     }
 }

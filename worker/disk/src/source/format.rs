@@ -1,30 +1,23 @@
-//! Knows the formats of disk images by their names, never by their content. A guest can write any header into its own raw disk.
+//! Determines the format of a disk image by its name, never by its content. A guest can write any header into its own raw disk.
 
 use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
-/// How the bytes of an image lie.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DiskFormat {
-    /// The bytes of the disk as they are.
     Raw,
-    /// QEMU's.
     Qcow2,
-    /// The older one of Hyper-V (`vpc` for QEMU).
+    /// Hyper-V's older format (`vpc` for QEMU).
     Vhd,
-    /// The same without a table: the disk's bytes as they are, for Azure. This is only for writing, because a reader sees which of both an image is.
+    /// A VHD without a block table, for Azure. Only writing uses this variant, because the reader detects the VHD type.
     VhdFixed,
-    /// That of Hyper-V.
     Vhdx,
-    /// That of VMware.
     Vmdk,
-    /// That of VirtualBox.
     Vdi,
 }
 
 impl DiskFormat {
-    /// All of them.
     pub const ALL: [Self; 7] = [
         Self::Raw,
         Self::Qcow2,
@@ -37,12 +30,12 @@ impl DiskFormat {
 
     /// By extension: `.qcow2 .vhdx .vhd .vpc .vmdk`, in any case; everything else is raw.
     ///
-    /// No other ending may ever choose a format here. Some items have disks called `.vdi` or `.avhdx` that were stored as raw ones from the start.
+    /// No other extension may ever choose a format here. Some items have disks called `.vdi` or `.avhdx` that were stored as raw from the start.
     pub fn of_path(path: &Path) -> Self {
         Self::named_by(path).unwrap_or(Self::Raw)
     }
 
-    /// The format of a disk that no item has yet, by the endings that [`Self::of_path`] must leave alone. The item then names that format.
+    /// The format of a disk that no item has yet, by the extensions that [`Self::of_path`] must ignore. The item then records that format.
     pub fn of_new_disk(path: &Path) -> Option<Self> {
         match path.extension()?.to_str()?.to_ascii_lowercase().as_str() {
             "avhdx" => Some(Self::Vhdx),
@@ -69,7 +62,6 @@ impl DiskFormat {
         }
     }
 
-    /// Its name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Raw => "raw",
@@ -82,7 +74,6 @@ impl DiskFormat {
         }
     }
 
-    /// The extension of its files.
     pub const fn extension(self) -> &'static str {
         match self {
             Self::VhdFixed => Self::Vhd.name(),
@@ -90,12 +81,11 @@ impl DiskFormat {
         }
     }
 
-    /// The names of all of them, for people.
+    /// All format names, for messages.
     pub fn names() -> String {
         Self::ALL.map(Self::name).join(", ")
     }
 
-    /// What QEMU calls it.
     pub const fn qemu_name(self) -> &'static str {
         match self {
             Self::Vhd | Self::VhdFixed => "vpc",
@@ -104,7 +94,7 @@ impl DiskFormat {
     }
 }
 
-/// Endings of names that stand for something else than a raw disk, though they choose no format, and what that is.
+/// Extensions that choose no format but suggest something other than a raw disk, each with a description.
 const OTHERS: [(&[&str], &str); 9] = [
     (&["vdi"], "a VirtualBox image"),
     (&["qed"], "a QED image"),
@@ -117,7 +107,7 @@ const OTHERS: [(&[&str], &str); 9] = [
     (&["gz", "bz2", "xz", "zst", "lz4", "lzo"], "a compressed file"),
 ];
 
-/// What people would expect of a file with this name, if the name chooses no format. Without a known ending it is a raw disk.
+/// Describes what the extension suggests, if that is neither a raw disk nor a format chosen by name.
 pub fn other_by_name(path: &Path) -> Option<&'static str> {
     let extension = path.extension()?.to_str()?.to_ascii_lowercase();
     let of = OTHERS.iter().find(|(endings, _)| endings.contains(&extension.as_str()));
@@ -130,11 +120,9 @@ impl fmt::Display for DiskFormat {
     }
 }
 
-/// A word that names no format.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{word:?} is not a disk format; use raw, qcow2, vhdx, vhd, vhd-fixed, vmdk or vdi")]
 pub struct UnknownFormat {
-    /// The word.
     pub word: String,
 }
 

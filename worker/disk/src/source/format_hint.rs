@@ -1,6 +1,5 @@
-//! Recognises what a file looks like if its name tells no format.
-//!
-//! A guest can write any header into its own disk. So the answer decides only when a person is asked.
+//! Guesses a file's type from its first bytes, if its name gives no format.
+//! A guest can write any header into its own disk. So the guess only decides whether to ask the user.
 
 use std::fmt;
 use std::fs::File;
@@ -9,12 +8,12 @@ use std::io;
 use super::DiskFormat;
 use super::header::read_up_to;
 
-/// So much of a file is looked at.
+/// How many leading bytes are examined.
 const HEAD: usize = 4096;
 /// If this many first bytes are text, the file is a description or a configuration. A disk has a boot sector or tables there.
 const TEXT: usize = 512;
 
-/// What begins like this is an image of a format that is read.
+/// Magic bytes of supported image formats.
 const IMAGES: [(&[u8], DiskFormat); 7] = [
     (b"QFI\xfb", DiskFormat::Qcow2),
     (b"conectix", DiskFormat::Vhd),
@@ -24,16 +23,16 @@ const IMAGES: [(&[u8], DiskFormat); 7] = [
     (b"\xbe\xba\xfe\xca\0\0\0\0", DiskFormat::Vmdk),
     (b"# Disk DescriptorFile", DiskFormat::Vmdk),
 ];
-/// What has these bytes at this place is an image of a format that is not read. Before the others: the first version of qcow begins like the second.
+/// Offsets and magic bytes of unsupported image formats. They are checked first, because qcow version 1 starts like qcow2.
 const OTHER_IMAGES: [(usize, &[u8], &str); 4] = [
     (0, b"QFI\xfb\0\0\0\x01", "qcow"),
     (0, b"QED\0", "QED"),
     (0, b"WithoutFreeSpace", "Parallels"),
     (0, b"WithouFreSpacExt", "Parallels"),
 ];
-/// What VirtualBox writes into its images, behind a line of text.
+/// The VDI signature, which follows a line of text.
 const VDI: (usize, &[u8]) = (64, b"\x7f\x10\xda\xbe");
-/// What has these bytes at this place has a disk in it at best.
+/// Offsets and magic bytes of archives and compressed files.
 const PACKED: [(usize, &[u8], &str); 10] = [
     (0, b"\x1f\x8b\x08", "a gzip file"),
     (0, b"\xfd7zXZ\0", "an xz file"),
@@ -50,18 +49,18 @@ const PACKED: [(usize, &[u8], &str); 10] = [
 /// What a file looks like by its first bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Likeness {
-    /// An image of a format that is read.
+    /// An image of a supported format.
     Image(DiskFormat),
-    /// An image of a format that is not, by the format's name.
+    /// An image of an unsupported format, with the format's name.
     OtherImage(&'static str),
-    /// Something compressed or packed, by what it is called, with its article.
+    /// An archive or compressed file; its description includes the article.
     Packed(&'static str),
     /// A configuration or a description.
     Text,
 }
 
 impl Likeness {
-    /// What the first bytes of a file look like. None if nothing speaks against a raw disk.
+    /// Classifies the first bytes of a file. `None` if it may be a raw disk.
     pub fn of(head: &[u8]) -> Option<Self> {
         let has = |at: usize, bytes: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(bytes));
         if let Some((.., name)) = OTHER_IMAGES.iter().find(|(at, bytes, _)| has(*at, bytes)) {
@@ -120,7 +119,7 @@ impl fmt::Display for Likeness {
     }
 }
 
-/// Whether a file is lines of text from its start on, in UTF-8 or as Windows writes XML.
+/// Whether a file starts with lines of UTF-8 text, or with XML in UTF-16 as Windows writes it.
 fn is_text(head: &[u8]) -> bool {
     if head.starts_with(b"\xff\xfe<\0") {
         return true;
@@ -128,7 +127,7 @@ fn is_text(head: &[u8]) -> bool {
     let head = &head[..head.len().min(TEXT)];
     let text = match std::str::from_utf8(head) {
         Ok(text) => text,
-        // This character was cut in two.
+        // The sample ends inside a multi-byte character.
         Err(error) if error.error_len().is_none() => {
             std::str::from_utf8(&head[..error.valid_up_to()]).unwrap_or_default()
         }

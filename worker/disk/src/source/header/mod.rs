@@ -1,7 +1,7 @@
-//! Reads from an image's header whatever decides what else is read: parents, other files, and features that would be read wrongly. Pure.
+//! Parses image headers for backing files, extent files, and features that QEMU would misread. Pure.
 //!
-//! QEMU reads the images. These parsers look first, because QEMU follows references without asking, and takes some
-//! differencing images for complete ones. The data are foreign, so everything has a limit.
+//! QEMU reads the images. These parsers run first, because QEMU follows references unchecked, and mistakes some
+//! differencing images for complete ones. The data is untrusted, so everything has a limit.
 
 pub(super) mod first;
 pub(super) mod qcow2;
@@ -18,21 +18,20 @@ use std::os::unix::fs::FileExt;
 use super::{DiskFormat, hyperv};
 use crate::qemu::VhdSize;
 
-/// Another file that an image stands on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Backing {
-    /// Its name as the image has it.
+    /// The name as stored in the image.
     pub(super) name: String,
-    /// What the image says that it is; QEMU's word.
+    /// The declared format, by QEMU's name.
     pub(super) format: Option<String>,
 }
 
 /// A file that holds an extent of a VMDK: a part of its disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ExtentFile {
-    /// Its name as the image has it.
+    /// The name as stored in the image.
     pub(super) name: String,
-    /// Where its part of the disk is, if that lies there byte for byte. Else tables in the file tell.
+    /// The byte range of a flat extent in the file. `None` for a sparse extent, which has tables.
     pub(super) flat: Option<Range<u64>>,
 }
 
@@ -40,23 +39,23 @@ pub(super) struct ExtentFile {
 pub(super) struct Facts {
     pub(super) backing: Option<Backing>,
     pub(super) parts: Vec<ExtentFile>,
-    /// The size of a VHD's disk, where QEMU is to be told.
+    /// Set for a VHD whose size QEMU must be told.
     pub(super) vhd: Option<VhdSize>,
-    /// The image was made above a recovery point, and has so many bytes by itself when it stands on nothing.
+    /// For an overlay on a recovery point: the bytes that it must hold itself once it has no backing file.
     pub(super) filled: Option<u64>,
 }
 
 #[derive(Debug)]
 pub(super) enum HeaderError {
     Malformed(&'static str),
-    /// Sound, but not read by this program.
+    /// Valid, but not supported by Tresor.
     Unsupported(&'static str),
-    /// Sound, and read when a person has changed something.
+    /// Valid, and readable once the user applies the remedy.
     Mendable {
         why: &'static str,
         remedy: &'static str,
     },
-    /// So many bytes are missing at its end, at least.
+    /// Truncated by at least this many bytes.
     Cut(u64),
     Io(io::Error),
 }
@@ -99,19 +98,19 @@ pub(super) fn examine(file: &File, size: u64, format: DiskFormat) -> Result<Fact
     }
 }
 
-/// Looks whether all is there that the tables of an image name, which [`examine`] has accepted.
+/// Checks that the file holds all data that its tables refer to. [`examine`] has accepted the image.
 pub(super) fn check_whole(file: &File, size: u64, format: DiskFormat) -> Result<(), HeaderError> {
     let read = |offset: u64, length: usize| -> Result<Vec<u8>, HeaderError> { Ok(read_up_to(file, offset, length)?) };
     match format {
         DiskFormat::Qcow2 => check_end(file, reach::qcow2(&read, size)?),
         DiskFormat::Vmdk if read(0, 4)? == b"KDMV" => check_end(file, reach::sparse_extent(&read, size)?),
         DiskFormat::Vdi => check_end(file, reach::vdi(&read)?),
-        // Images of Hyper-V have their own reader. A VMDK that is only a description has its disk in other files.
+        // Hyper-V images have their own reader. A VMDK that is only a descriptor has its data in other files.
         _ => Ok(()),
     }
 }
 
-/// Whether all is there that was moved into an image. QEMU can die at the end of that. Then the image stands on nothing, and lacks the tables that QEMU had in memory.
+/// Whether an overlay has all data that was copied into it. If QEMU dies at the end of the copy, it has no backing file and lacks unflushed tables.
 pub(super) fn has_filled(file: &File, size: u64, facts: &Facts) -> Result<bool, HeaderError> {
     let read = |offset: u64, length: usize| -> Result<Vec<u8>, HeaderError> { Ok(read_up_to(file, offset, length)?) };
     facts
@@ -119,7 +118,7 @@ pub(super) fn has_filled(file: &File, size: u64, facts: &Facts) -> Result<bool, 
         .map_or(Ok(true), |bytes| reach::has_first(&read, size, bytes))
 }
 
-/// Looks at a file of `size` bytes that holds a part of an image.
+/// Checks that an extent file of `size` bytes is complete.
 pub(super) fn check_extent(file: &File, size: u64, extent: &ExtentFile) -> Result<(), HeaderError> {
     let read = |offset: u64, length: usize| -> Result<Vec<u8>, HeaderError> { Ok(read_up_to(file, offset, length)?) };
     let end = match &extent.flat {
@@ -132,10 +131,10 @@ pub(super) fn check_extent(file: &File, size: u64, extent: &ExtentFile) -> Resul
     check_end(file, end)
 }
 
-/// Larger than the file of any disk that is read. What is said to lie behind it was never there.
+/// Larger than the file of any supported disk. An offset beyond it means corruption, not truncation.
 const FILE_MAX: u64 = 1 << 50;
 
-/// Refuses an image of `size` bytes whose tables name places up to `end`.
+/// Refuses an image of `size` bytes if `end`, the furthest offset in its tables, lies beyond it.
 pub(super) fn check_reach(end: u64, size: u64) -> Result<(), HeaderError> {
     if end > FILE_MAX {
         return Err(HeaderError::Malformed("its tables name places that no file can have"));
@@ -152,7 +151,7 @@ fn check_end(file: &File, end: u64) -> Result<(), HeaderError> {
     check_reach(end, size)
 }
 
-/// Gives bytes to the parsers of all formats, as an image could hold them.
+/// Feeds arbitrary bytes to the parsers of all formats, for fuzzing.
 pub(super) fn parse_foreign(bytes: &[u8]) {
     let _ = qcow2::parse(&bytes[..bytes.len().min(qcow2::HEAD_MAX)]);
     let _ = vdi::parse(bytes);
@@ -192,7 +191,6 @@ pub(super) fn read_up_to(file: &File, offset: u64, length: usize) -> io::Result<
     Ok(bytes)
 }
 
-/// The `N` bytes at `at`, if they are there.
 pub(super) fn array<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N], HeaderError> {
     bytes
         .get(at..)

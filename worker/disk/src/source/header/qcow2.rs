@@ -5,7 +5,7 @@ use super::{Backing, Facts, HeaderError, be32, be64, mendable};
 /// The header, its extensions and the name of the backing file lie in the first cluster, of at most 2 MiB.
 pub(super) const HEAD_MAX: usize = 2 << 20;
 
-/// Why an image is not read that a running machine can read.
+/// Reasons to refuse an image that a running VM can read.
 pub const ENCRYPTED: &str = "it is encrypted by QEMU";
 pub const DATA_FILE: &str = "its data is in another file";
 
@@ -15,8 +15,8 @@ const NAME_MAX: u32 = 1023;
 const EXTENSION_END: u32 = 0;
 const EXTENSION_BACKING_FORMAT: u32 = 0xe279_2aca;
 const EXTENSION_DATA_FILE: u32 = 0x4441_5441;
-/// Of an image that was made above a recovery point: how many bytes it has by itself when it stands on nothing. QEMU keeps extensions that it does not know, and copies do
-/// not have them.
+/// Tresor's extension in an overlay on a recovery point: the bytes that it must hold itself once it has no backing file.
+/// QEMU preserves unknown extensions, but copies of the image lack them.
 pub const EXTENSION_FILLED: u32 = u32::from_be_bytes(*b"TRSR");
 const INCOMPATIBLE_DATA_FILE: u64 = 1 << 2;
 

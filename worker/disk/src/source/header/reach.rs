@@ -1,30 +1,30 @@
-//! Computes how much of its file an image needs, from its tables. Pure.
+//! Computes the minimum length of an image's file from its tables. Pure.
 //!
-//! QEMU reads zeros behind the end of a file. So if an image was not copied to its end, a backup would store zeros instead of data, and nobody would know.
-//! QEMU checks this only for images of Hyper-V. So we read all tables first. They have a ten-thousandth of the data's size, and QEMU needs them, too.
+//! QEMU reads zeros beyond the end of a file. So a backup of a truncated image would silently store zeros instead of data.
+//! QEMU checks this only for Hyper-V images. So we read all tables first. They have a ten-thousandth of the data's size, and QEMU needs them, too.
 //!
 //! Sources: `docs/interop/qcow2.rst` of QEMU; VMware's *Virtual Disk Format 5.0*; `block/vmdk.c` of QEMU for the extents that ESXi writes,
 //! and its `block/vdi.c`.
 
 use super::{HeaderError, array, be32, be64, le16, le32, le64};
 
-/// Gives up to so many bytes at an offset.
+/// Reads up to a number of bytes at an offset.
 pub(super) type Read<'a> = &'a dyn Fn(u64, usize) -> Result<Vec<u8>, HeaderError>;
 
 pub(super) const SECTOR: u64 = 512;
-/// Most tables of one file. QEMU reads 4 million of a qcow2 image, and the largest disk of ESXi has as many.
+/// The most tables in one file. QEMU accepts 4 million in a qcow2 image, and the largest ESXi disk has as many.
 const TABLES_MAX: u64 = 8 << 20;
 
-/// What a directory says: the places of tables that are all of one length.
+/// A first-level table: the offsets of second-level tables of equal length.
 struct Directory {
     /// Bytes of the file that the directory and all tables need.
     end: u64,
-    /// Number and place of each table that lies inside the file.
+    /// The number and offset of each table that lies inside the file.
     inside: Vec<(u64, u64)>,
 }
 
 impl Directory {
-    /// Of the places of tables, in order; 0 is none. Two tables that share bytes would let a small file keep us busy for days.
+    /// `places` are the tables' offsets in order; 0 means none. Overlapping tables are refused, because a small file could then take days to scan.
     fn new(places: impl Iterator<Item = u64>, end: u64, length: u64, size: u64) -> Result<Self, HeaderError> {
         let mut directory = Self {
             end,
@@ -50,9 +50,9 @@ pub(super) const OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
 const EXTENDED_L2: u64 = 1 << 4;
 const SUBCLUSTERS: u64 = 32;
 
-/// What a qcow2 image says of its tables.
+/// The cluster layout of a qcow2 image.
 struct Clusters {
-    /// The logarithm of a cluster's bytes.
+    /// log2 of the cluster size.
     bits: u32,
     /// Bytes of the disk.
     disk: u64,
@@ -92,7 +92,7 @@ impl Clusters {
     }
 }
 
-/// How many bytes the file of a qcow2 image must have. [`qcow2::parse`](super::qcow2::parse) has accepted its header; `size` is what the file has.
+/// The minimum file length of a qcow2 image. [`qcow2::parse`](super::qcow2::parse) has accepted its header; `size` is the actual length.
 pub(super) fn qcow2(read: Read<'_>, size: u64) -> Result<u64, HeaderError> {
     let clusters = Clusters::read(read, size)?;
     let (cluster, entry) = clusters.lengths();
@@ -108,7 +108,7 @@ pub(super) fn qcow2(read: Read<'_>, size: u64) -> Result<u64, HeaderError> {
     Ok(end)
 }
 
-/// Whether the tables of a qcow2 image say something of each cluster in the first bytes of its disk: where it is, or that it reads as zeros.
+/// Whether a qcow2 image has a table entry, for data or zeros, for every cluster in the first `bytes` of its disk.
 pub(super) fn has_first(read: Read<'_>, size: u64, bytes: u64) -> Result<bool, HeaderError> {
     let clusters = Clusters::read(read, size)?;
     let (cluster, entry) = clusters.lengths();
@@ -128,7 +128,7 @@ pub(super) fn has_first(read: Read<'_>, size: u64, bytes: u64) -> Result<bool, H
     Ok(left == 0)
 }
 
-/// How far a cluster of the disk reaches into the file; 0 if nothing is there. `left`: bytes of the disk from its start on.
+/// The file offset at which a cluster ends; 0 if it is unallocated. `left` is the number of disk bytes from the cluster's start on.
 fn cluster_end(entry: &[u8], bits: u32, left: u64, is_extended: bool) -> Result<u64, HeaderError> {
     let (word, cluster) = (be64(entry, 0)?, 1_u64 << bits);
     if word & COMPRESSED != 0 {
@@ -143,7 +143,7 @@ fn cluster_end(entry: &[u8], bits: u32, left: u64, is_extended: bool) -> Result<
         return Ok(0);
     }
     if is_extended {
-        // The lower half has a bit for each part that exists.
+        // The lower half has a bit for each allocated subcluster.
         let there = u64::from(be32(entry, 12)?);
         let parts = u64::from(u64::BITS - there.leading_zeros());
         return Ok(if there == 0 {
@@ -155,7 +155,7 @@ fn cluster_end(entry: &[u8], bits: u32, left: u64, is_extended: bool) -> Result<
     if word & READS_AS_ZEROS != 0 {
         return Ok(0);
     }
-    // Programs other than QEMU may end the file with the disk.
+    // Programs other than QEMU may truncate the last cluster at the end of the disk.
     Ok(place + left.min(cluster))
 }
 
@@ -166,15 +166,15 @@ fn check_count(tables: u64) -> Result<(), HeaderError> {
     Ok(())
 }
 
-/// Bytes of a block of a VDI image: QEMU reads no others, and says so itself.
+/// The VDI block size. QEMU itself refuses other sizes.
 pub(super) const VDI_BLOCK: u64 = 1 << 20;
 /// Blocks of the largest disk that is backed up, which has 64 TiB.
 const VDI_BLOCKS_MAX: u64 = 64 << 20;
-/// Entries from here on stand for blocks that are not in the file.
+/// Entries of this value and above mark unallocated blocks.
 pub(super) const VDI_FREE: u32 = 0xffff_fffe;
 const VDI_ENTRIES_AT_ONCE: u64 = 256 << 10;
 
-/// How many bytes the file of a VDI image must have, whose header is accepted.
+/// The minimum file length of a VDI image whose header was accepted.
 pub(super) fn vdi(read: Read<'_>) -> Result<u64, HeaderError> {
     let head = read(0, SECTOR as usize)?;
     let (table, data) = (u64::from(le32(&head, 0x154)?), u64::from(le32(&head, 0x158)?));
@@ -193,7 +193,7 @@ pub(super) fn vdi(read: Read<'_>) -> Result<u64, HeaderError> {
         for (number, entry) in (start..).zip(entries.chunks_exact(4)) {
             let place = le32(entry, 0)?;
             if place < VDI_FREE {
-                // Programs other than QEMU may end the file with the disk.
+                // Programs other than QEMU may truncate the last block at the end of the disk.
                 let needs = (disk - number * VDI_BLOCK).min(VDI_BLOCK);
                 end = end.max(data + u64::from(place) * VDI_BLOCK + needs);
             }
@@ -210,13 +210,13 @@ const ZERO_GRAINS: u32 = 1 << 2;
 /// Flag: grains have a marker that tells their length.
 const MARKERS: u32 = 1 << 17;
 const DEFLATE: u16 = 1;
-/// Place of a directory that a footer names.
+/// The directory offset which means that the footer has the real one.
 const AT_END: u64 = u64::MAX;
 const FOOTER: u32 = 3;
-/// Longest grain: QEMU takes no larger one.
+/// The largest grain that QEMU accepts.
 const GRAIN_MAX: u64 = 1 << 30;
 
-/// A sparse extent of a VMDK. Lengths and places in bytes.
+/// A sparse extent of a VMDK. Lengths and offsets are in bytes.
 #[derive(Debug)]
 struct Sparse {
     capacity: u64,
@@ -230,24 +230,24 @@ struct Sparse {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Of programs on a host, and the older one of ESXi: entries of 4 bytes are sectors.
+    /// Hosted sparse extents, and ESXi's older `COWD`: 4-byte entries are sector offsets.
     Plain { has_zero_grains: bool, packing: Packing },
     /// `seSparse` of ESXi: entries of 8 bytes are numbers of tables and grains, which begin at these sectors.
     Numbered { tables: u64, grains: u64 },
 }
 
-/// How long a grain is in the file.
+/// How a grain's length in the file is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Packing {
-    /// As long as on the disk.
+    /// Uncompressed, so it has the grain size.
     None,
-    /// A marker before it tells.
+    /// Compressed, with the length in a preceding marker.
     Marked,
-    /// Nothing tells.
+    /// Compressed, with no recorded length.
     Unmarked,
 }
 
-/// How many bytes the file of a sparse extent of a VMDK must have; `size` is what it has.
+/// The minimum file length of a sparse VMDK extent; `size` is the actual length.
 pub(super) fn sparse_extent(read: Read<'_>, size: u64) -> Result<u64, HeaderError> {
     let sparse = Sparse::of(read, size)?;
     let width = sparse.width();
@@ -292,7 +292,7 @@ pub(super) fn sparse_extent(read: Read<'_>, size: u64) -> Result<u64, HeaderErro
     Ok(end)
 }
 
-/// An entry of 4 or 8 bytes, the lowest first.
+/// Decodes a little-endian entry of 4 or 8 bytes.
 fn number(entry: &[u8]) -> u64 {
     entry
         .iter()
@@ -305,7 +305,7 @@ impl Sparse {
         let head = read(0, 512)?;
         match &array::<4>(&head, 0)? {
             b"KDMV" if le64(&head, 56)? == AT_END => {
-                // A stream was written in one pass, so its last bytes say where everything is.
+                // A stream-optimized image is written in one pass, so its footer has the real header.
                 let gone = HeaderError::Malformed("its end is missing, so it was not copied completely");
                 let Some(place) = size.next_multiple_of(SECTOR).checked_sub(3 * SECTOR) else {
                     return Err(gone);
@@ -389,7 +389,7 @@ impl Sparse {
         }
     }
 
-    /// Where the table is that an entry of the directory names; 0: nowhere.
+    /// The table offset for a directory entry; 0 if there is no table.
     fn table(&self, entry: u64) -> u64 {
         match self.kind {
             Kind::Plain { .. } => entry * SECTOR,
@@ -401,7 +401,7 @@ impl Sparse {
         }
     }
 
-    /// Where the grain is that an entry of a table names, if it has one.
+    /// The grain offset for a table entry, if the grain is allocated.
     fn grain(&self, entry: u64) -> Option<u64> {
         match self.kind {
             Kind::Plain { has_zero_grains, .. } => {
@@ -463,7 +463,7 @@ mod tests {
             (&[(1 << 63) | 8192 | 1], 3, 0, 1536),
             // Compressed, of two sectors: of the second there is a byte.
             (&[COMPRESSED | (1 << 61) | 4096], 3, 0, 4096 + 512 + 1),
-            // Of 32 parts the first three are there.
+            // The first three of 32 subclusters are allocated.
             (&[4096, 0b111], 3, EXTENDED_L2, 4096 + 3 * 16),
             (&[4096, 0], 3, EXTENDED_L2, 1536),
         ] {

@@ -2,18 +2,17 @@
 
 use super::{Facts, HeaderError, le32, mendable};
 
-/// As much of the header as is read.
 pub(super) const HEADER: usize = 512;
 
 const SIGNATURE: u32 = 0xbeda_107f;
 const VERSION: u32 = 0x0001_0001;
 const DYNAMIC: u32 = 1;
 const FIXED: u32 = 2;
-/// What the kind of an image is called that takes its disk back to an earlier state.
+/// The image type for rolling a disk back to an earlier state.
 const UNDO: u32 = 3;
 const DIFFERENCING: u32 = 4;
 
-/// Refuses images that do not have their whole disk.
+/// Refuses images that do not contain their whole disk.
 pub(super) fn parse(head: &[u8]) -> Result<Facts, HeaderError> {
     if le32(head, 64)? != SIGNATURE {
         return Err(HeaderError::Malformed("it does not begin like one"));

@@ -1,25 +1,25 @@
-//! Reads descriptions of VMDK images, after VMware's *Virtual Disk Format 5.0*: "The Descriptor File", "Hosted Sparse Extents".
+//! Parses VMDK descriptors, after VMware's *Virtual Disk Format 5.0*: "The Descriptor File", "Hosted Sparse Extents".
 //!
-//! ◆ QEMU opens the files that a description names, and has its own way to find these names (`vmdk_parse_extents` in its `block/vmdk.c`). We
+//! ◆ QEMU opens the files that a descriptor names, and has its own way to find these names (`vmdk_parse_extents` in its `block/vmdk.c`). We
 //! must find every name that QEMU would find, or refuse the image. Otherwise an image could make QEMU open any file of this host. In a sparse
-//! extent QEMU uses the description only if the extent has no size. We refuse such extents, so the files in their descriptions do not matter.
+//! extent QEMU uses the descriptor only if the extent has no size. We refuse such extents, so the files in their descriptors do not matter.
 
 use super::{Backing, ExtentFile, Facts, HeaderError, le64, mendable};
 
-/// Longest description taken, in a file of its own or embedded.
+/// The longest accepted descriptor, separate or embedded.
 pub(super) const DESCRIPTOR_MAX: usize = 1 << 20;
-/// Files of one image: 2 GiB each make 64 TiB.
+/// The most extent files of one image: at 2 GiB each, they make 64 TiB.
 const PARTS_MAX: usize = 32 << 10;
-/// QEMU cuts longer names, and would open another file.
+/// QEMU truncates longer names, and would open another file.
 const NAME_MAX: usize = 511;
 const SECTOR: u64 = 512;
 
-/// Parts that are written as lines of a description and have no description of their own.
+/// Magic bytes of extent files that have no embedded descriptor.
 const PARTS: [&[u8]; 2] = [b"COWD", b"\xbe\xba\xfe\xca\0\0\0\0"];
-/// Of what QEMU would leave out a part, it makes no whole copy either.
+/// The remedy uses VMware's tool, because QEMU would skip the same extent when copying the image.
 const ONE_FILE: &str = "make one file of it with VMware: `vmware-vdiskmanager -r IMAGE -t 0 NEW.vmdk`";
 
-/// The place of the description in a sparse extent. None if the file itself is a description.
+/// The offset and length of the descriptor in a sparse extent. `None` if the file itself is a descriptor.
 pub(super) fn descriptor_place(head: &[u8]) -> Result<Option<(u64, usize)>, HeaderError> {
     if PARTS.iter().any(|magic| head.starts_with(magic)) {
         return Err(part_alone());
@@ -46,7 +46,7 @@ fn part_alone() -> HeaderError {
     )
 }
 
-/// Refuses a sparse extent without a size: QEMU would open what its description names instead of it.
+/// Refuses a sparse extent without a size, because QEMU would open the files in its descriptor instead.
 pub(super) fn check_size(head: &[u8]) -> Result<(), HeaderError> {
     if head.starts_with(b"KDMV") && le64(head, 12)? == 0 {
         return Err(HeaderError::Malformed("it or a part of it has no size"));
@@ -54,12 +54,12 @@ pub(super) fn check_size(head: &[u8]) -> Result<(), HeaderError> {
     Ok(())
 }
 
-/// Reads a description. An `embedded` one is in the only file of its image, and may contain an old name for it.
+/// Parses a descriptor. An `embedded` one is in the only file of its image, and may contain an old name for it.
 pub(super) fn parse(descriptor: &[u8], embedded: bool) -> Result<Facts, HeaderError> {
     let end = descriptor.iter().position(|b| *b == 0).unwrap_or(descriptor.len());
     // Comments may have any encoding. Names that are not UTF-8 are refused below.
     let text = String::from_utf8_lossy(&descriptor[..end]);
-    // QEMU treats a vertical tab as a blank. No honest program writes one.
+    // QEMU treats a vertical tab as a blank. No legitimate program writes one.
     if text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t')) {
         return Err(no_description());
     }
@@ -139,7 +139,7 @@ fn checked_name(name: &str) -> Result<String, HeaderError> {
     Ok(name.to_owned())
 }
 
-/// The part that a line describes, such as `RW 4192256 SPARSE "web-s001.vmdk"` or `RW 2048 FLAT "web-flat.vmdk" 0`. Only what QEMU understands in the same way.
+/// Parses an extent line, such as `RW 4192256 SPARSE "web-s001.vmdk"` or `RW 2048 FLAT "web-flat.vmdk" 0`. Accepts only lines that QEMU reads alike.
 fn part(line: &str) -> Result<ExtentFile, HeaderError> {
     if line.split_ascii_whitespace().next() != Some("RW") {
         return Err(mendable(

@@ -5,25 +5,25 @@
 //!   these tables when it needs them, so each of its snapshots lacks some. Programs that write streams leave out tables of zeros.
 //! - Snapshots of ESXi count their free sectors in the header. QEMU does not change this number, so ESXi would write over the restored data.
 //! - In a compressed image, only new grains can be written.
-//! - Some versions, such as 8.2, write the first 10 KiB of a description again, and end it there.
+//! - Some versions, such as 8.2, rewrite the first 10 KiB of a descriptor, and truncate it there.
 
 use std::io;
 
 use super::{DiskFormat, HeaderError, le16, le32, le64, read_up_to};
 use crate::source::image::Chain;
 
-/// Gives up to so many bytes of a file at an offset.
+/// Reads up to a number of bytes at a file offset.
 type Read<'a> = dyn Fn(u64, usize) -> Result<Vec<u8>, HeaderError> + 'a;
 
-/// So much of a description is looked at.
+/// How many bytes of a descriptor are examined.
 const HEAD: usize = 1 << 20;
-/// The longest description that every version of QEMU keeps whole.
+/// The longest descriptor that no version of QEMU truncates.
 const DESCRIPTION_MAX: usize = (10 << 10) - 1;
 const HAS_SECOND_DIRECTORY: u32 = 1 << 1;
 const IS_COMPRESSED: u32 = 1 << 16;
-/// Where the directory of grains would be, if it is at the end.
+/// The directory offset which means that the grain directory is at the end of the file.
 const AT_END: u64 = u64::MAX;
-/// Entries of a directory: QEMU reads no larger ones.
+/// The most directory entries that QEMU accepts.
 const ENTRIES_MAX: u64 = 32 << 20;
 const ENTRIES_AT_ONCE: u64 = 64 << 10;
 
@@ -54,7 +54,7 @@ impl Chain {
     }
 }
 
-/// Why QEMU cannot write to a VMDK. `files` are the image and then its parts, in their order.
+/// Why QEMU cannot write to a VMDK. `files` are the image and then its extent files, in order.
 fn why_not_vmdk(files: &[&Read<'_>]) -> Result<Option<&'static str>, HeaderError> {
     let Some((image, parts)) = files.split_first() else {
         return Ok(None);
@@ -67,7 +67,7 @@ fn why_not_vmdk(files: &[&Read<'_>]) -> Result<Option<&'static str>, HeaderError
     if end > DESCRIPTION_MAX {
         return Ok(Some("its description is longer than QEMU can write"));
     }
-    // The image and its parts come first, and a restore writes to those. Images below have their own parts behind them.
+    // A restore writes only to the image and its extents, which come first. The files of backing images follow them.
     let text = String::from_utf8_lossy(&head[..end]);
     for (kind, part) in text.lines().filter_map(kind).zip(parts) {
         let why = match kind {
@@ -82,7 +82,7 @@ fn why_not_vmdk(files: &[&Read<'_>]) -> Result<Option<&'static str>, HeaderError
     Ok(None)
 }
 
-/// The kind of the part that a line such as `RW 4192256 SPARSE "web-s001.vmdk"` names.
+/// The extent type in a line such as `RW 4192256 SPARSE "web-s001.vmdk"`.
 fn kind(line: &str) -> Option<&str> {
     let mut words = line.split_ascii_whitespace();
     words

@@ -14,7 +14,7 @@ use crate::source::image::{CHAIN_MAX, Rules, named_error};
 use crate::source::raw::{RawFile, check_size};
 use crate::source::{Direct, DiskFormat, SourceError, SourceSpec, Steadiness};
 
-/// Images that stand on one another, the newest first.
+/// A chain of differencing images, the newest first.
 #[derive(Debug)]
 pub(super) struct Chain {
     layers: Vec<Layer>,
@@ -28,7 +28,7 @@ struct Layer {
 }
 
 impl Chain {
-    /// Opens an image and all below it.
+    /// Opens an image and all its ancestors.
     pub(super) fn open(spec: &SourceSpec) -> Result<Self, SourceError> {
         let (path, rules) = Rules::of(&spec.path, spec.allow_backing)?;
         let mut layers = vec![Layer::open(&path, spec)?];
@@ -50,7 +50,7 @@ impl Chain {
             if layers.iter().any(|other| other.file.watched.identity() == file) {
                 return Err(refused("the images refer to each other in a circle"));
             }
-            // Nobody may write to an image below another one. The upper image would then show other data.
+            // A parent must not be written to, because the child would then show other data.
             if !parent.identities.contains(&layer.image.identity) {
                 return Err(refused(
                     "somebody has written to it since, or it is another disk with the same name",
@@ -61,12 +61,12 @@ impl Chain {
         Ok(Self { layers })
     }
 
-    /// What the newest image is in.
+    /// The file type of the newest image.
     pub(super) fn kind(&self) -> FileType {
         self.layers[0].file.watched.kind
     }
 
-    /// Adds what the image of this level and those below have of `within`.
+    /// Adds the extents of `within` that are allocated in this layer or its ancestors.
     fn held(&self, level: usize, within: Extent, held: &mut Vec<Extent>) -> Result<(), SourceError> {
         let layer = &self.layers[level];
         for span in layer.spans(within)? {
@@ -81,7 +81,7 @@ impl Chain {
         Ok(())
     }
 
-    /// Reads what the image of this level and those below have.
+    /// Reads from this layer and its ancestors.
     fn read_from(&self, level: usize, offset: u64, buffer: &mut [u8]) -> Result<(), SourceError> {
         let spans = self.layers[level].spans(Extent::new(offset, buffer.len() as u64))?;
         let end = spans.last().map_or(offset, |span| span.extent.end());
@@ -139,7 +139,7 @@ impl Direct for Chain {
     }
 }
 
-/// Finds the file of a parent. That one is there and may not be read says more than that another is not there.
+/// Finds a parent's file. A candidate that exists but is refused is reported in preference to a missing one.
 fn find(parent: &Parent, above: &Path, rules: &Rules) -> Result<PathBuf, SourceError> {
     let (mut refused, mut missing) = (None, None);
     for name in &parent.names {
@@ -166,7 +166,7 @@ impl Layer {
         Ok(layer)
     }
 
-    /// Goes through the whole table once, so that damage is found before the first byte is read.
+    /// Scans the whole block table once, so that damage is found before the first byte is read.
     fn check(&self) -> Result<(), SourceError> {
         let size = self.file.watched.size.max(self.image.overlay.size());
         let end = self.image.end(&|offset, length| self.bytes(offset, length));
@@ -178,7 +178,7 @@ impl Layer {
         named_error(&self.file.watched.path, self.format, error)
     }
 
-    /// Up to so many bytes of the file as its journal leaves them.
+    /// Reads up to `length` bytes of the file, with its journal applied.
     fn bytes(&self, offset: u64, length: usize) -> Result<Vec<u8>, HeaderError> {
         let read =
             |offset: u64, length: usize| read_up_to(&self.file.watched.file, offset, length).map_err(HeaderError::Io);
@@ -198,7 +198,7 @@ impl Layer {
     /// Which parts of a disk's extent the file contains. The extent begins at `at` in the file, which may have holes.
     fn held(&self, at: u64, extent: Extent) -> Result<Vec<Extent>, SourceError> {
         let place = Extent::new(at, extent.length);
-        // The system knows nothing about the part that was added after the file was opened, or that is still to be added.
+        // The kernel cannot report holes in data that was appended after opening, or that is only in the journal.
         if place.end() > self.file.watched.size || !self.image.overlay.is_empty() {
             return Ok(vec![extent]);
         }

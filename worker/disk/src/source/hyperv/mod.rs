@@ -1,7 +1,7 @@
-//! Reads images of Hyper-V without QEMU. QEMU knows neither differencing disks nor sectors of 4 KiB, and refuses images that were not closed.
+//! Reads Hyper-V images without QEMU. QEMU supports neither differencing disks nor 4 KiB sectors, and refuses images that were not closed.
 //!
-//! A disk is a chain of images. If one has no data for a place, the image below it counts. Read `span` (where the bytes are), `vhdx` and `vhd`
-//! (how an image says so), then `chain`, which reads them. `parent` says to which file an image may lead. Only `chain` and this file touch files.
+//! A disk is a chain of images, and unallocated ranges come from the parent. Read `span` (where the bytes are), `vhdx` and `vhd`
+//! (the formats), then `chain`, which reads them. `parent` lists the candidate files for a parent. Only `chain` and this file do I/O.
 
 mod chain;
 mod overlay;
@@ -26,41 +26,40 @@ use super::{DirectSource, DiskFormat, DiskSource, SourceDescription, SourceError
 use crate::extent::Extent;
 use crate::qemu::VhdSize;
 
-/// Gives a parser up to so many bytes at an offset of a file, fewer at its end.
+/// Reads up to a number of bytes at a file offset, fewer at the end of the file.
 type Read<'a> = dyn Fn(u64, usize) -> Result<Vec<u8>, HeaderError> + 'a;
 
-/// So much of a disk is asked for at once: the answer has an extent for each block at most.
+/// Bytes of a disk that are mapped at once. The result has at most one extent per block.
 const WINDOW: u64 = 1 << 30;
 const SECTOR: u64 = 512;
 
-/// The 16 bytes by which images know one another.
+/// The id by which a child refers to its parent.
 type Identity = [u8; 16];
 
-/// What an image says of itself.
+/// The parsed metadata of an image.
 #[derive(Debug)]
 pub(super) struct Image {
     /// Bytes of its disk.
     size: u64,
-    /// What a child knows it by: another one after each time that somebody wrote to it.
+    /// The id that children refer to. It changes whenever the image is written.
     identity: Identity,
-    /// The image below, if it has one.
     pub(super) parent: Option<Parent>,
     table: Table,
-    /// What its journal has still to write into the file.
+    /// Journal entries that are not applied to the file yet.
     overlay: Overlay,
 }
 
-/// Where an image says which bytes it has.
+/// The block allocation table of an image.
 #[derive(Debug)]
 enum Table {
-    /// The file begins with the whole disk.
+    /// No table: the file begins with the whole disk.
     Whole,
     Vhd(vhd::Blocks),
     Vhdx(vhdx::Blocks),
 }
 
 impl Image {
-    /// Where the bytes of the disk inside `within` are: ascending, without gaps, cut at the disk's end.
+    /// Maps `within` to spans: ascending, without gaps, and clipped at the disk's end.
     fn spans(&self, within: Extent, read: &Read<'_>) -> Result<Vec<Span>, HeaderError> {
         let within = within.clip(Extent::new(0, self.size));
         if within.is_empty() {
@@ -90,8 +89,7 @@ impl Image {
         Ok(end)
     }
 
-    /// The names that the image below may have, seen from the folder of this one; the first that is there counts. None if `base` is known and is another image than
-    /// the one on which this one was made.
+    /// The parent's candidate names, relative to this image's directory; the first existing one counts. Empty if a given `base` is not the parent.
     pub(super) fn names_below(&self, base: Option<&Self>) -> &[String] {
         match &self.parent {
             Some(parent) if base.is_none_or(|base| parent.identities.contains(&base.identity)) => &parent.names,
@@ -99,7 +97,7 @@ impl Image {
         }
     }
 
-    /// The size of a VHD's disk, where QEMU is to be told.
+    /// How QEMU must size this image, if it is a VHD that needs that.
     pub(super) fn vhd(&self) -> Option<VhdSize> {
         match &self.table {
             Table::Whole => Some(VhdSize::Fixed(self.size)),
@@ -109,10 +107,7 @@ impl Image {
     }
 }
 
-/// Reads what an image in a file of `size` bytes says of itself.
-///
-/// # Errors
-/// `Malformed` if it is damaged, `Cut` if its end is missing, `Unsupported` if it needs something unknown, and errors of `read`.
+/// Parses the metadata of an image in a file of `size` bytes. Damage gives `Malformed`, truncation `Cut`, and an unknown feature `Unsupported`.
 pub(super) fn parse(format: DiskFormat, size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
     match format {
         DiskFormat::Vhd | DiskFormat::VhdFixed => vhd::parse(size, read),
@@ -120,7 +115,7 @@ pub(super) fn parse(format: DiskFormat, size: u64, read: &Read<'_>) -> Result<Im
     }
 }
 
-/// Gives sectors of 4 KiB to a VHDX that QEMU has just made and closed. Nobody else may see the file yet.
+/// Patches a VHDX that QEMU has just created and closed to 4 KiB sectors. The file must still be unpublished.
 pub(crate) fn widen_sectors(file: &std::fs::File) -> std::io::Result<()> {
     use std::os::unix::fs::FileExt as _;
     let read = |offset: u64, length: usize| {
@@ -137,7 +132,7 @@ pub(crate) fn widen_sectors(file: &std::fs::File) -> std::io::Result<()> {
         .try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset))
 }
 
-/// The first sector of a disk, if the image has it by itself. Else nothing.
+/// The first sector of a disk, if the image itself holds it; otherwise empty.
 pub(super) fn first_sector(format: DiskFormat, size: u64, read: &Read<'_>) -> Result<Vec<u8>, HeaderError> {
     let image = parse(format, size, read)?;
     let read = |offset: u64, length: usize| image.overlay.read(read, offset, length);
@@ -149,7 +144,7 @@ pub(super) fn first_sector(format: DiskFormat, size: u64, read: &Read<'_>) -> Re
     }
 }
 
-/// Reads bytes that are there in every image that was copied to its end.
+/// Reads exactly `length` bytes. A short read means that the image is truncated.
 fn read_all(read: &Read<'_>, offset: u64, length: usize) -> Result<Vec<u8>, HeaderError> {
     let bytes = read(offset, length)?;
     match length - bytes.len() {
@@ -158,13 +153,13 @@ fn read_all(read: &Read<'_>, offset: u64, length: usize) -> Result<Vec<u8>, Head
     }
 }
 
-/// Gives bytes to the parsers, as an image could hold them.
+/// Feeds arbitrary bytes to the parsers, for fuzzing.
 pub(super) fn parse_foreign(bytes: &[u8]) {
     vhd::parse_foreign(bytes);
     vhdx::parse_foreign(bytes);
 }
 
-/// Opens a disk in images of Hyper-V, with all that are below the newest one.
+/// Opens a Hyper-V image with all its ancestors.
 pub(super) fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError> {
     let chain = Chain::open(spec)?;
     Ok(Arc::new(DirectSource {

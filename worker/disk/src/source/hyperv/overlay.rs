@@ -1,4 +1,4 @@
-//! Changes that still have to be written into a file. Pure.
+//! Replays an image's journal in memory. Pure.
 
 use std::collections::BTreeMap;
 
@@ -6,22 +6,22 @@ use super::Read;
 use crate::extent::{self, Extent};
 use crate::source::header::HeaderError;
 
-/// Bytes that change together.
+/// The unit of a journal write.
 pub(super) const PAGE: usize = 4096;
 
 /// Changes of a file that are only in its journal. A reader sees the file as if they were made, but the file stays the same.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    /// New pages by their offsets. They go before zeros.
+    /// New pages by offset. They take precedence over `zeros`.
     pages: BTreeMap<u64, Box<[u8; PAGE]>>,
-    /// What becomes zeros; a set once all changes are known.
+    /// Zeroed ranges; normalised once all changes are known.
     zeros: Vec<Extent>,
-    /// Bytes that the file has at least when all is written.
+    /// The minimum length of the file after replay.
     size: u64,
 }
 
 impl Overlay {
-    /// Of changes that were made in this order.
+    /// Applies `changes` in order.
     pub(super) fn new(size: u64, changes: impl IntoIterator<Item = Change>) -> Self {
         let mut overlay = Self {
             size,
@@ -51,7 +51,6 @@ impl Overlay {
         overlay
     }
 
-    /// Whether the file is as it should be.
     pub(super) fn is_empty(&self) -> bool {
         self.pages.is_empty() && self.zeros.is_empty()
     }
@@ -60,7 +59,7 @@ impl Overlay {
         self.size
     }
 
-    /// Changes bytes that were read from the file at `offset`.
+    /// Applies the changes to bytes that were read from the file at `offset`.
     pub(super) fn apply(&self, offset: u64, bytes: &mut [u8]) {
         let within = Extent::new(offset, bytes.len() as u64);
         let first = self.zeros.partition_point(|zeros| zeros.end() <= offset);
@@ -75,7 +74,7 @@ impl Overlay {
         }
     }
 
-    /// Reads through `read`, which reads the file, what would be there.
+    /// Reads the file through `read`, with the changes applied.
     pub(super) fn read(&self, read: &Read<'_>, offset: u64, length: usize) -> Result<Vec<u8>, HeaderError> {
         let mut bytes = read(offset, length)?;
         // The file may have to grow first.
@@ -88,7 +87,7 @@ impl Overlay {
     }
 }
 
-/// Where a part of an extent is in its bytes.
+/// The range of `part` within a buffer that holds `whole`.
 fn inside(whole: Extent, part: Extent) -> std::ops::Range<usize> {
     let start = part.offset.saturating_sub(whole.offset) as usize;
     start..start + part.length as usize
@@ -96,7 +95,7 @@ fn inside(whole: Extent, part: Extent) -> std::ops::Range<usize> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
-    /// These bytes at a multiple of their number.
+    /// A page at a page-aligned offset.
     Page(u64, Box<[u8; PAGE]>),
     Zeros(Extent),
 }

@@ -2,17 +2,17 @@
 
 use super::Identity;
 
-/// The image on which a differencing one stands.
+/// A differencing image's reference to its parent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::source) struct Parent {
-    /// What it is known by: any of these.
+    /// The parent's id must be one of these.
     pub(super) identities: Vec<Identity>,
-    /// Names that it may have, seen from the folder of the image above; the first that is there counts.
+    /// Candidate names, relative to the child's directory. The first existing one counts.
     pub(in crate::source) names: Vec<String>,
 }
 
-/// The names of a parent that Windows finds by these paths, the relative ones first. Disks are moved with their folder and the paths stay behind, so the
-/// file may also lie beside the image above.
+/// Candidate names for a parent with these Windows paths, the relative ones first. Stored paths go stale when a directory is moved,
+/// so the parent is also looked for next to the child.
 pub(super) fn names(relative: &[String], absolute: &[String]) -> Vec<String> {
     let is_name = |name: &str| !matches!(name, "" | "." | "..");
     let mut names: Vec<String> = relative.iter().map(|path| path.replace('\\', "/")).collect();

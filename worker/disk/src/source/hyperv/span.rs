@@ -4,42 +4,39 @@ use super::{Read, read_all};
 use crate::extent::Extent;
 use crate::source::header::HeaderError;
 
-/// A part of a disk that is in one place.
+/// A range of a disk with a single location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) extent: Extent,
     pub(super) place: Place,
 }
 
-/// Where an image has a part of its disk.
+/// Where an image stores a range of its disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place {
-    /// Nowhere: it reads as zeros.
     Zeros,
-    /// In its file, from this byte on.
+    /// In its file, at this offset.
     File(u64),
-    /// In the image below.
+    /// In the parent image.
     Below,
-    /// Some sectors in its file, the others in the image below.
+    /// Some sectors in its file, the others in the parent.
     Mixed(Mixed),
 }
 
-/// A part of a block of which the image has some sectors. Each is where it would be if the image had all of them.
+/// A range of a partly present block. Each present sector is at the offset that it would have in a full block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Mixed {
     /// Where the part begins in the file.
     pub(super) data: u64,
     /// Where the part begins in the block.
     pub(super) start: u64,
-    /// The place of the block's bits. Each bit stands for a sector, and is set if the image has it.
+    /// The file offset of the block's sector bitmap. A set bit means that the image has the sector.
     pub(super) bitmap: u64,
-    /// Bytes of a sector.
     pub(super) sector: u64,
-    /// Which bit of a byte is that of its first sector.
     pub(super) first_bit: FirstBit,
 }
 
-/// The order of the bits in a byte.
+/// Which bit of a bitmap byte stands for its first sector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FirstBit {
     /// As in VHDX.
@@ -49,7 +46,7 @@ pub(super) enum FirstBit {
 }
 
 impl Mixed {
-    /// Splits this part, which is `extent` of the disk, into what the file has and what is below.
+    /// Splits this range, which is `extent` of the disk, into spans in the file and spans in the parent.
     pub(super) fn split(&self, extent: Extent, read: &Read<'_>) -> Result<Vec<Span>, HeaderError> {
         let end = self.start + extent.length;
         let sectors = self.start / self.sector..end.div_ceil(self.sector);
@@ -76,7 +73,7 @@ impl Mixed {
     }
 }
 
-/// Adds a part behind the others, joined with the last one if it goes on where that ends.
+/// Appends a span, and merges it with the last one if they are contiguous.
 pub(super) fn push(spans: &mut Vec<Span>, span: Span) {
     if let Some(last) = spans.last_mut() {
         let goes_on = match (&last.place, &span.place) {

@@ -5,10 +5,10 @@ use crate::extent::Extent;
 use crate::source::hyperv::read_all;
 use crate::source::hyperv::span::{FirstBit, Mixed, Place, Span, push};
 
-/// Bytes of an entry: the sector of the file in which the bits of a block begin. Its bytes follow them.
+/// Bytes of an entry. An entry is the file sector of a block's bitmap, which the block's data follows.
 const ENTRY: u64 = 4;
 const NOT_THERE: u32 = u32::MAX;
-/// How much larger a volume can be than the image that somebody copied into it: LVM's extent.
+/// How much larger a volume can be than the image that was copied into it: one LVM extent.
 const PADDING_MAX: u64 = 4 << 20;
 
 /// The table of an image. Only the needed entries are read each time.
@@ -18,7 +18,7 @@ pub(in crate::source::hyperv) struct Blocks {
     /// Bytes of a block.
     block: u64,
     has_parent: bool,
-    /// The size is that of the geometry, whatever else the footer names.
+    /// The disk's size comes from the geometry, not from the footer's size field.
     pub(in crate::source::hyperv) is_sized_by_geometry: bool,
 }
 
@@ -58,19 +58,18 @@ impl Blocks {
         Ok(spans)
     }
 
-    /// Where a file without a footer can end at most. The last data of the disk ends at `end`, and somebody may have been
-    /// adding a block.
+    /// The maximum length of a file without a footer. The disk's last data ends at `end`, and one more block may be partly written.
     pub(super) fn end_max(&self, end: u64) -> u64 {
         let end = end.max(self.table.end());
         end.saturating_add(self.bitmap() + self.block + PADDING_MAX)
     }
 
-    /// The length of a block's bits in the file.
+    /// The length of a block's bitmap in the file.
     fn bitmap(&self) -> u64 {
         (self.block / SECTOR).div_ceil(8).next_multiple_of(SECTOR)
     }
 
-    /// Where the part of a block from `start` on is. The block's bits begin at `bitmap` in the file.
+    /// Locates a block's data from `start` on. `bitmap` is the file offset of the block's bitmap.
     fn place(&self, bitmap: u64, start: u64) -> Result<Place, HeaderError> {
         let bits = self.bitmap();
         if bitmap < SECTOR || !self.table.clip(Extent::new(bitmap, bits + self.block)).is_empty() {
@@ -87,7 +86,7 @@ impl Blocks {
                 sector: SECTOR,
                 first_bit: FirstBit::Highest,
             }),
-            // Places that were never written are zeros in the file, too.
+            // Unwritten sectors are zeros in the file, too.
             false => Place::File(data),
         })
     }

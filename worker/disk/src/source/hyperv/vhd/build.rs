@@ -3,7 +3,6 @@
 use super::{FOOTER, PARENT_NAME, SECTOR, seal};
 use crate::source::hyperv::Identity;
 
-/// Bytes of a block.
 pub(in crate::source::hyperv) const BLOCK: usize = 1 << 20;
 
 /// The footer of a disk, with a geometry of 240 cylinders, 4 heads and 17 sectors.
@@ -26,7 +25,7 @@ pub(in crate::source::hyperv) fn known_as(mut footer: [u8; FOOTER], identity: &I
     footer
 }
 
-/// A differencing image: of each block the bits of its sectors and its bytes, or nothing. `path` leads to its parent from where it is.
+/// Builds a differencing image. Each present block has its sector bitmap and its data. `path` is the relative path of the parent.
 pub(in crate::source::hyperv) fn differencing(
     footer: [u8; FOOTER],
     parent: &Identity,

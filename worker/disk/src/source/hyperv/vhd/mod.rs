@@ -28,15 +28,14 @@ const DIFFERENCING: u32 = 4;
 
 /// Programs whose disks have the size of their geometry: Virtual PC, and QEMU until 2015.
 const SIZED_BY_GEOMETRY: [&[u8; 4]; 2] = [b"vpc ", b"qemu"];
-/// Sectors of the largest geometry. It says nothing: the disk has the size that is named.
+/// Sectors of the largest geometry. With this value, the footer's size field counts instead.
 const GEOMETRY_MAX: u64 = 65535 * 16 * 255;
 
 const PARENT_NAME: std::ops::Range<usize> = 64..576;
 const LOCATORS: usize = 8;
-/// Longest path of a parent that is read, bytes: what Windows takes.
+/// The longest parent path that is read, in bytes; this is Windows' limit.
 const PATH_MAX: u32 = 64 << 10;
 
-/// What the footer says, with which every image ends.
 #[derive(Debug, PartialEq, Eq)]
 struct Footer {
     kind: u32,
@@ -44,14 +43,14 @@ struct Footer {
     size: u64,
     is_sized_by_geometry: bool,
     identity: Identity,
-    /// Where images that are not fixed have their header.
+    /// The header's offset, in images that are not fixed.
     header: u64,
     /// The checksum is right.
     is_sound: bool,
 }
 
 impl Footer {
-    /// Reads the footer with which these bytes begin, if they do.
+    /// Parses a footer at the start of `bytes`, if there is one.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let sum = |bytes: &[u8]| bytes.iter().map(|byte| u32::from(*byte)).sum::<u32>();
         if !bytes.starts_with(b"conectix") || bytes.len() < FOOTER_MIN {
@@ -74,7 +73,7 @@ impl Footer {
     }
 }
 
-/// Finds the footer that counts.
+/// Finds the authoritative footer.
 ///
 /// The end of the file decides. The start of a fixed image belongs to the guest, who may write something there that
 /// looks like a footer. Other images have a copy there. The answer also says whether only this copy was found.
@@ -87,7 +86,7 @@ fn footer(size: u64, read: &Read<'_>) -> Result<(Footer, bool), HeaderError> {
     };
     let first = Footer::parse(&read(0, FOOTER)?).filter(|first| first.kind != FIXED);
     match (last, first) {
-        // Its program computes the checksum in another way. The file's length or a copy confirms the footer instead.
+        // Some programs compute the checksum differently. Then the file's length or the copy confirms the footer.
         (Some(last), _) if last.kind == FIXED && last.size.saturating_add(FOOTER as u64) == size => Ok((last, false)),
         (Some(last), Some(first)) if first == last => Ok((last, false)),
         (_, Some(first)) if first.is_sound => Ok((first, true)),
@@ -95,7 +94,7 @@ fn footer(size: u64, read: &Read<'_>) -> Result<(Footer, bool), HeaderError> {
     }
 }
 
-/// Reads what an image in a file of `size` bytes says of itself.
+/// Parses the metadata of an image in a file of `size` bytes.
 pub(super) fn parse(size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
     let (footer, is_copy) = footer(size, read)?;
     let (parent, table) = match footer.kind {
@@ -137,7 +136,7 @@ pub(super) fn parse(size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
     Ok(image)
 }
 
-/// Reads of which disk the image is a child.
+/// Parses the parent's id and locators.
 fn parse_parent(header: &[u8], read: &Read<'_>) -> Result<Parent, HeaderError> {
     // Bytes that are not text name no file.
     let text = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
@@ -171,7 +170,7 @@ fn parse_parent(header: &[u8], read: &Read<'_>) -> Result<Parent, HeaderError> {
     })
 }
 
-/// Gives bytes to the parser as a file that ends with the footer with which it begins.
+/// For fuzzing: parses `bytes` as a file, after appending its leading footer with a correct checksum.
 pub(super) fn parse_foreign(bytes: &[u8]) {
     let mut file = bytes.to_vec();
     if let Some(mut footer) = bytes.first_chunk::<FOOTER>().copied() {
@@ -251,7 +250,7 @@ mod tests {
             let cut = look(&whole[..whole.len() - missing]);
             assert!(matches!(cut, Err(HeaderError::Malformed(_))), "{missing}: {cut:?}");
         }
-        // A footer whose writer sums up in another way, in a file of the right length.
+        // A footer with a differently computed checksum, in a file of the right length.
         let checksum = SIZE as usize + CHECKSUM.start;
         whole[checksum] ^= 1;
         assert!(matches!(look(&whole).unwrap().table, Table::Whole));
