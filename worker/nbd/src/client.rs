@@ -1,4 +1,4 @@
-//! An export over one or several connections.
+//! A client for one export, over one or several connections.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,25 +16,23 @@ use super::handshake::{Export, Wanted, handshake};
 use super::wire::{self, Command, Request, broken};
 use crate::extent::{self, Extent};
 
-/// Most of a disk that one question about allocation covers: answers stay short, and no server needs long for it.
+/// Most bytes that one block status request covers, so that replies stay short and fast.
 const STATUS_SPAN: u64 = 1 << 30;
-/// Most that one request zeroes: a server that has to write zeros needs its time.
+/// Most bytes that one request zeroes: a server that must write the zeros is slow.
 const ZERO_SPAN: u64 = 256 << 20;
 /// Connections to a server that permits several.
 pub const CONNECTIONS: usize = 2;
 
-/// How to use a server.
 #[derive(Debug, Clone)]
 pub struct NbdOptions {
-    /// The name of the export.
     pub export: String,
     /// Requests in flight over all connections.
     pub in_flight: usize,
-    /// The longest that a request may take; then its connection is given up.
+    /// Timeout for a request. When it expires, the connection is closed.
     pub timeout: Duration,
-    /// The longest that agreeing may take, per connection.
+    /// Applies to each connection.
     pub handshake_timeout: Duration,
-    /// Heeds the server's block sizes. Without the promise a server must take any offset and length.
+    /// Promises to honour the server's block sizes. Without this promise, a server must accept any offset and length.
     pub block_sizes: bool,
     /// Names of metadata contexts that are asked for besides `base:allocation`, such as `qemu:dirty-bitmap:NAME`.
     pub contexts: Vec<String>,
@@ -53,10 +51,10 @@ impl Default for NbdOptions {
     }
 }
 
-/// A client of one export. Clone-free: share it by `Arc`. Dropping it hangs up.
+/// A client of one export. Share it by `Arc`. Dropping it closes the connections.
 pub struct NbdClient {
     export: Export,
-    /// Names of the export's contexts behind the first one.
+    /// Names of the metadata contexts after `base:allocation`.
     contexts: Vec<String>,
     connections: Vec<Connection>,
     next: AtomicUsize,
@@ -73,7 +71,6 @@ impl std::fmt::Debug for NbdClient {
 }
 
 impl NbdClient {
-    /// Connects to a server that listens on a socket.
     pub async fn connect(socket: &Path, options: &NbdOptions) -> Result<Self, NbdError> {
         let mut streams = Vec::with_capacity(CONNECTIONS);
         for _ in 0..CONNECTIONS {
@@ -86,7 +83,7 @@ impl NbdClient {
         Self::over(streams, options).await
     }
 
-    /// Takes streams that are connected already, one at least. Those that the server does not permit are closed.
+    /// Uses connected streams, at least one. Extra streams are closed if the server does not permit several connections.
     pub async fn over(streams: Vec<NbdStream>, options: &NbdOptions) -> Result<Self, NbdError> {
         let mut agreed: Option<Export> = None;
         let mut connections = Vec::new();
@@ -109,7 +106,6 @@ impl NbdClient {
         })
     }
 
-    /// Bytes of the export.
     pub fn size(&self) -> u64 {
         self.export.size
     }
@@ -123,7 +119,7 @@ impl NbdClient {
         self.export.contexts.first().copied().flatten()
     }
 
-    /// The number of a context of [`NbdOptions::contexts`]; none if the server does not have it.
+    /// The id of a context of [`NbdOptions::contexts`]. None if the server does not have it.
     fn context(&self, name: &str) -> Option<u32> {
         let at = self.contexts.iter().position(|known| known == name)?;
         self.export.contexts.get(at + 1).copied().flatten()
@@ -165,7 +161,7 @@ impl NbdClient {
         let mut parts = try_join_all(parts).await?.into_iter();
         let mut whole = parts.next().unwrap_or_default();
         for part in parts {
-            // The parts are neighbours in memory, so nothing is copied.
+            // The parts are adjacent in memory, so nothing is copied.
             whole.unsplit(part);
         }
         Ok(whole)
@@ -180,7 +176,7 @@ impl NbdClient {
         }
     }
 
-    /// Extents inside `within` that may hold something else than zeros, as a set (`extent`). Everything if the server does not tell.
+    /// The normalised extents in `within` that may hold nonzero data. All of `within` if the server does not report allocation.
     pub async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, NbdError> {
         let within = within.clip(Extent::new(0, self.size()));
         let Some(context) = self.allocation_context() else {
@@ -189,19 +185,18 @@ impl NbdClient {
         self.told(context, within, |state| state & wire::STATE_ZERO == 0).await
     }
 
-    /// The same of an export that shows a disk as it was, while the guest goes on with the disk.
+    /// Like `allocated`, for a point-in-time export of a disk that the guest still writes to.
     ///
-    /// ◆ QEMU asks two images for that, one after the other: the scratch file, and then the disk. What the guest discards in between was not yet saved to the first,
-    /// and is no more in the second, so the answer may call it zeros. The second question finds it in the scratch file. QEMU saves each place only once, so one
-    /// of both answers is right.
+    /// ◆ QEMU queries the scratch file and then the disk. A range that the guest discards in between is in neither, and may be reported as zeros.
+    /// A second query finds it in the scratch file. QEMU saves each range only once, so one of the two answers is right.
     pub async fn allocated_then(&self, within: Extent) -> Result<Vec<Extent>, NbdError> {
         let first = self.allocated(within).await?;
         let second = self.allocated(within).await?;
         Ok(extent::union(&first, &second))
     }
 
-    /// Extents inside `within` that a context marks in any way, as a set (`extent`). Of a dirty bitmap: what has changed. It is an error if the server does
-    /// not have the context: silence must not mean that nothing has changed.
+    /// The normalised extents in `within` that a context marks; for a dirty bitmap, the changed ones.
+    /// Fails if the server lacks the context, because a missing bitmap must not mean that nothing has changed.
     pub async fn marked(&self, context: &str, within: Extent) -> Result<Vec<Extent>, NbdError> {
         let why = "it does not have the metadata context that was asked for";
         let number = self.context(context);
@@ -210,7 +205,7 @@ impl NbdClient {
         self.told(number, within, |state| state != 0).await
     }
 
-    /// Extents inside `within` of which a context tells a state that counts.
+    /// The extents in `within` whose state in a context satisfies `counts`.
     async fn told(&self, context: u32, within: Extent, counts: fn(u32) -> bool) -> Result<Vec<Extent>, NbdError> {
         let wide = within.align(u64::from(self.export.blocks.min), self.size());
         let mut found = Vec::new();
@@ -226,7 +221,7 @@ impl NbdClient {
                     // Only the last extent may reach beyond what was asked.
                     return Err(broken("it answered more than was asked"));
                 }
-                // None is empty, so every answer gets further.
+                // No extent is empty, so every reply makes progress.
                 let told = Extent::new(at, u64::from(part.length));
                 if counts(part.state) {
                     found.push(told.clip(within));
@@ -237,7 +232,7 @@ impl NbdClient {
         Ok(extent::normalise(found))
     }
 
-    /// Writes the pieces one behind the other from `offset`. The range must be aligned as the export needs it.
+    /// Writes the pieces consecutively from `offset`. The range must have the export's alignment.
     pub async fn write(&self, offset: u64, data: Vec<Bytes>) -> Result<(), NbdError> {
         let length = data.iter().map(|p| p.len() as u64).sum::<u64>();
         self.check_write("write", offset, length)?;
@@ -251,7 +246,7 @@ impl NbdClient {
         try_join_all(requests).await.map(|_| ())
     }
 
-    /// Makes a range read as zeros, as a hole if the server likes.
+    /// Zeroes a range. The server may punch a hole.
     pub async fn zero(&self, extent: Extent) -> Result<(), NbdError> {
         self.check_write("write zeros", extent.offset, extent.length)?;
         let is_known = self.export.flags.can_write_zeroes();
@@ -277,7 +272,7 @@ impl NbdClient {
         Ok(())
     }
 
-    /// Makes all writes that were answered durable.
+    /// Makes all acknowledged writes durable.
     pub async fn flush(&self) -> Result<(), NbdError> {
         if self.export.flags.is_read_only() || !self.export.flags.can_flush() {
             return Ok(());
@@ -287,7 +282,7 @@ impl NbdClient {
         flushed.await.map(|_| ())
     }
 
-    /// Says goodbye on all connections, after all requests were answered.
+    /// Sends the disconnect command on all connections. Call it after all requests were answered.
     pub async fn disconnect(&self) {
         let mut goodbyes = Vec::with_capacity(self.connections.len());
         for connection in &self.connections {
@@ -296,7 +291,7 @@ impl NbdClient {
         join_all(goodbyes).await;
     }
 
-    /// The same within a limit: then all connections are closed, whatever the server does. What is in flight fails.
+    /// Like `disconnect`, but closes all connections after `limit`. Requests in flight then fail.
     pub async fn disconnect_within(&self, limit: Duration) {
         if tokio::time::timeout(limit, self.disconnect()).await.is_err() {
             self.connections.iter().for_each(Connection::close);
@@ -304,7 +299,7 @@ impl NbdClient {
     }
 
     async fn request(&self, command: Command, at: Extent, data: Vec<Bytes>, want: Want) -> Result<Answer, NbdError> {
-        // Every request in flight ends by its time-out, so this waits for a bounded time.
+        // Every request in flight has a timeout, so this wait is bounded.
         let permit = Arc::clone(&self.permits).acquire_owned().await.expect("never closed");
         let connection = &self.connections[self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len()];
         let request = Request {

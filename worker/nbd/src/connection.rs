@@ -1,9 +1,9 @@
 //! One connection to a server. A cookie identifies each request that waits for its answer.
 //!
 //! One task reads and another one writes. They share the table of waiting requests. These rules hold:
-//! - Whoever removes a request from the table answers it.
-//! - When `dead` is set, nobody adds a request, so that none waits on a dead connection.
-//! - A request's permit is returned when the server answers, not when the caller goes away. So the permits count what the server works on.
+//! - The task that removes a request from the table answers it.
+//! - Once `dead` is set, no request is added, so that none waits on a dead connection.
+//! - A request's permit is returned when the server answers, not when the caller cancels. So the permits count the server's outstanding work.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -23,9 +23,9 @@ use super::handshake::Export;
 use super::wire::{self, ChunkKind, Command, ReplyKind, Request, StatusExtent, broken};
 use crate::blocking::lock;
 
-/// How long a server may take to close a connection after it was told goodbye.
+/// How long a server may take to close the connection after the disconnect command.
 const GOODBYE: Duration = Duration::from_secs(5);
-/// Heads of replies are read through this; data goes past it.
+/// Buffer for reply headers. Data bypass it.
 const READ_BUFFER: usize = 4 << 10;
 
 /// Two halves of a connection to a server.
@@ -38,7 +38,7 @@ type Half = BufReader<Box<dyn AsyncRead + Send + Sync + Unpin>>;
 type Writer = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 
 impl NbdStream {
-    /// Tests with paused time use streams in memory, because time would go on while a socket has data.
+    /// Tests with paused time use in-memory streams, because the clock would advance while a socket has data.
     pub(super) fn new(
         reader: impl AsyncRead + Send + Sync + Unpin + 'static,
         writer: impl AsyncWrite + Send + Sync + Unpin + 'static,
@@ -82,7 +82,7 @@ struct Pending {
     _permit: OwnedSemaphorePermit,
 }
 
-/// What of a reply in chunks came already.
+/// The chunks of a structured reply received so far.
 #[derive(Default)]
 struct Progress {
     covered: Covered,
@@ -102,7 +102,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// Fails everything that waits and everything to come. The first reason stays.
+    /// Fails all waiting and future requests. The first error is kept.
     fn fail(&self, error: &NbdError) {
         let waiting = {
             let mut state = lock(&self.state);
@@ -128,13 +128,13 @@ enum Outgoing {
     Disconnect([u8; wire::REQUEST_LENGTH]),
 }
 
-/// One connection with its two tasks. Dropping it hangs up.
+/// One connection with its two tasks. Dropping it closes the connection.
 pub(super) struct Connection {
     shared: Arc<Shared>,
     outgoing: mpsc::UnboundedSender<Outgoing>,
     cookie: AtomicU64,
     timeout: Duration,
-    /// The tasks that read and write, until somebody waits for their ends.
+    /// The reader and writer tasks, until `disconnect` awaits them.
     tasks: Mutex<Option<(JoinHandle<()>, JoinHandle<()>)>>,
 }
 
@@ -188,9 +188,7 @@ impl Connection {
         }
     }
 
-    /// Sends a request and waits for its answer, at most for the time-out, after which the connection is given up.
-    ///
-    /// If the future is dropped the request goes on in the background.
+    /// Sends a request and waits for its answer. A timeout closes the connection. If the future is dropped, the request continues in the background.
     pub(super) async fn request(
         &self,
         permit: OwnedSemaphorePermit,
@@ -213,7 +211,7 @@ impl Connection {
                 _permit: permit,
             };
             state.waiting.insert(request.cookie, pending);
-            // The permits limit this queue. If the writer has gone, the end of the reader answers the request.
+            // The permits bound this queue. If the writer has exited, the reader fails the request when it ends.
             let _ = self.outgoing.send(Outgoing::Request(request.encode(), data));
         }
         match tokio::time::timeout(self.timeout, answered).await {
@@ -230,7 +228,7 @@ impl Connection {
         }
     }
 
-    /// Says goodbye, and waits until the server has closed the connection, for some seconds at most. What is in flight is not waited for.
+    /// Sends the disconnect command, and waits a few seconds at most for the server to close. Does not wait for requests in flight.
     pub(super) async fn disconnect(&self) {
         let goodbye = Request {
             command: Command::Disconnect,
@@ -248,7 +246,7 @@ impl Connection {
         self.close();
     }
 
-    /// Closes it without a goodbye.
+    /// Closes the connection without the disconnect command.
     pub(super) fn close(&self) {
         self.shared.fail(&NbdError::Disconnected {
             why: "it was closed here".to_owned(),
@@ -276,7 +274,7 @@ async fn write_requests(mut writer: Writer, mut requests: mpsc::UnboundedReceive
     Ok(())
 }
 
-/// Most pieces of one call; the system takes 1024 (`UIO_MAXIOV`).
+/// Most buffers in one vectored write. The system allows 1024 (`UIO_MAXIOV`).
 const PIECES_MAX: usize = 256;
 
 async fn write_pieces(writer: &mut Writer, head: &[u8], data: &[Bytes]) -> std::io::Result<()> {
@@ -359,7 +357,7 @@ async fn read_reply(shared: &Shared, reader: &mut Half, is_structured: bool) -> 
     }
 }
 
-/// Answers a request. Failures of the server's are its own; all else ends the connection.
+/// Completes a request. An error reply from the server fails only this request; any other error ends the connection.
 fn finish_or_break(pending: Pending, result: Result<Answer, NbdError>) -> Result<(), NbdError> {
     let broken = match &result {
         Err(NbdError::Failed { .. }) | Ok(_) => Ok(()),
@@ -409,7 +407,7 @@ async fn read_chunk(reader: &mut Half, chunk: &wire::Chunk, pending: &mut Pendin
             let mut payload = vec![0; chunk.length as usize];
             read_exact(reader, &mut payload).await?;
             let (context, extents) = wire::status(&payload)?;
-            // Each agreed context sends one chunk.
+            // Each negotiated context sends one chunk.
             if context == wanted && pending.progress.extents.replace(extents).is_some() {
                 return Err(broken("it sends one status twice"));
             }
@@ -429,7 +427,7 @@ async fn read_chunk(reader: &mut Half, chunk: &wire::Chunk, pending: &mut Pendin
 }
 
 impl Pending {
-    /// What the request got, after its last chunk.
+    /// The request's result, after its last chunk.
     fn conclude(&mut self) -> Result<Answer, NbdError> {
         if let Some(error) = self.progress.failed.take() {
             return Err(error);
@@ -448,7 +446,7 @@ impl Pending {
     }
 }
 
-/// Which bytes of a read came, so that none comes twice and none is missing.
+/// The received bytes of a read, to detect duplicates and gaps.
 #[derive(Default)]
 struct Covered {
     bytes: usize,
@@ -459,13 +457,13 @@ struct Covered {
     chunks: usize,
 }
 
-/// Chunks of one read: a server splits at extents, which are no smaller than sectors.
+/// Most chunks of one read: a server splits at extents, which are no smaller than sectors.
 const fn chunks_max(length: usize) -> usize {
     length / 512 + 2
 }
 
 impl Covered {
-    /// Adds `length` bytes at `at` of the disk to a read of `wanted` bytes at `offset`; gives their place in the buffer.
+    /// Adds `length` bytes at disk offset `at` to a read of `wanted` bytes at `offset`. Returns their range in the buffer.
     fn add(&mut self, at: u64, length: u32, offset: u64, wanted: usize) -> Result<std::ops::Range<usize>, NbdError> {
         let outside = broken("it sends data outside the range asked for");
         let start = at

@@ -1,4 +1,4 @@
-//! Errors of an NBD server.
+//! Errors of the NBD client.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tresor_vocabulary::failure::Kind;
 
-/// Why an NBD server did not do what was asked.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NbdError {
     #[error("could not connect to the NBD server at {}: {why}", socket.display())]
@@ -37,7 +36,7 @@ pub enum NbdError {
     },
 }
 
-/// Errors that the protocol has numbers for.
+/// The protocol's error numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NbdErrno {
     Permission,
@@ -48,12 +47,10 @@ pub enum NbdErrno {
     Overflow,
     NotSupported,
     ShuttingDown,
-    /// Any other number.
     Other(u32),
 }
 
 impl NbdErrno {
-    /// By its number on the wire.
     pub const fn from_wire(number: u32) -> Self {
         match number {
             1 => Self::Permission,
@@ -68,7 +65,6 @@ impl NbdErrno {
         }
     }
 
-    /// In words.
     pub const fn phrase(self) -> &'static str {
         match self {
             Self::Permission => "operation not permitted",
@@ -85,7 +81,6 @@ impl NbdErrno {
 }
 
 impl NbdError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Connect { .. } | Self::Disconnected { .. } | Self::TimedOut { .. } => Kind::Retry,
@@ -105,7 +100,6 @@ impl NbdError {
     }
 }
 
-/// The connection broke.
 impl From<io::Error> for NbdError {
     fn from(error: io::Error) -> Self {
         Self::Disconnected { why: error.to_string() }

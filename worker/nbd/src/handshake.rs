@@ -1,4 +1,4 @@
-//! Agrees with a server on an export.
+//! Negotiates an export with a server.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -6,16 +6,15 @@ use super::NbdError;
 use super::connection::NbdStream;
 use super::wire::{self, BlockSizes, ClientOption, Flags, Info, OptionReply, OptionReplyKind, broken};
 
-/// What was agreed on.
+/// The negotiated export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Export {
-    /// Bytes of the disk.
     pub(super) size: u64,
     pub(super) flags: Flags,
     pub(super) blocks: BlockSizes,
-    /// Replies come in chunks.
+    /// The server sends structured replies.
     pub(super) is_structured: bool,
-    /// The numbers of the requested contexts, in that order. None for a context that the server does not have.
+    /// The ids of the requested contexts, in that order. None for a context that the server does not have.
     pub(super) contexts: Vec<Option<u32>>,
 }
 
@@ -23,14 +22,11 @@ pub(super) struct Export {
 pub(super) struct Wanted<'a> {
     pub(super) export: &'a str,
     pub(super) contexts: &'a [&'a str],
-    /// Promises to heed the server's block sizes.
+    /// Promises to honour the server's block sizes.
     pub(super) block_sizes: bool,
 }
 
-/// Speaks with the server up to the point where requests may be sent.
-///
-/// # Errors
-/// `Refused` if the server does not give the export; `Protocol`, `Disconnected`. Waits as long as the server does: give it a deadline.
+/// Negotiates up to the transmission phase. Fails with `Refused` if the server denies the export. Has no timeout, so the caller must set one.
 pub(super) async fn handshake(stream: &mut NbdStream, wanted: Wanted<'_>) -> Result<Export, NbdError> {
     if wanted.export.len() > wire::STRING_MAX {
         return Err(NbdError::unsupported("be named so", "the name is too long"));
@@ -135,7 +131,7 @@ async fn go(stream: &mut NbdStream, wanted: Wanted<'_>) -> Result<Option<(u64, F
                 } else {
                     format!("{why}: {}", printable(&said))
                 };
-                // This is only polite. The refusal is what counts.
+                // The abort is only a courtesy, so its result does not matter.
                 let _ = send(stream, &wire::option(ClientOption::Abort, &[])).await;
                 return Err(NbdError::Refused {
                     export: wanted.export.to_owned(),
@@ -150,7 +146,7 @@ async fn go(stream: &mut NbdStream, wanted: Wanted<'_>) -> Result<Option<(u64, F
 
 async fn export_name(stream: &mut NbdStream, name: &str, has_no_zeroes: bool) -> Result<(u64, Flags), NbdError> {
     send(stream, &wire::option(ClientOption::ExportName, name.as_bytes())).await?;
-    // A server can refuse this option only by hanging up.
+    // A server can refuse this option only by closing the connection.
     let refused = |_| NbdError::Refused {
         export: name.to_owned(),
         why: "the connection was closed at its name".to_owned(),
@@ -186,7 +182,7 @@ async fn send(stream: &mut NbdStream, bytes: &[u8]) -> Result<(), NbdError> {
     Ok(stream.writer.flush().await?)
 }
 
-/// Foreign text without what could upset a terminal, and not for ever.
+/// Strips control characters from untrusted text, and truncates it.
 fn printable(text: &str) -> String {
     text.trim().chars().filter(|c| !c.is_control()).take(200).collect()
 }

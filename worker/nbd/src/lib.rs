@@ -1,8 +1,8 @@
 //! The NBD protocol (newstyle), after `doc/proto.md` of the NBD project: a client, and a [`server`] for recovery points.
 //!
-//! `wire` has the bytes, `handshake` agrees on an export, and `connection` manages the requests on one socket. `client`
-//! spreads requests over several sockets, and splits those that are too large for the server. A server is foreign, too:
-//! whatever it sends, the result is a named error, and needs limited memory and time.
+//! `wire` has the encoding, `handshake` negotiates an export, and `connection` manages the requests on one socket.
+//! `client` spreads requests over several sockets, and splits those that are too large for the server.
+//! Servers are untrusted: any invalid reply gives a named error, within bounded memory and time.
 #![allow(missing_docs, reason = "inner crate")]
 
 mod client;
@@ -22,7 +22,7 @@ pub use client::{NbdClient, NbdOptions};
 pub use connection::NbdStream;
 pub use error::{NbdErrno, NbdError};
 
-/// Gives bytes to every parser of the protocol, as a server could send them. For fuzzing; no part of the interface.
+/// Feeds bytes to every parser of server messages. For fuzzing only.
 #[doc(hidden)]
 pub fn parse_foreign(bytes: &[u8]) {
     let _ = wire::greeting(bytes);

@@ -1,4 +1,4 @@
-//! The bytes of the NBD protocol: newstyle negotiation, requests, simple and structured replies. Pure.
+//! The NBD wire format: newstyle negotiation, requests, simple and structured replies. Pure.
 //!
 //! The source is `doc/proto.md` of the NBD project. Numbers are big endian. This module encodes only what a client
 //! sends, and parses only what a server sends. It checks every length before it reads or allocates anything.
@@ -19,37 +19,37 @@ const STRUCTURED_REPLY: u32 = 0x668e_33ef;
 /// Bytes of a greeting, with the handshake flags.
 pub(super) const GREETING_LENGTH: usize = 18;
 pub(super) const OPTION_REPLY_LENGTH: usize = 20;
-/// Bytes of the answer to `EXPORT_NAME`, without the zeros behind it.
+/// Bytes of the reply to `EXPORT_NAME`, without padding.
 pub(super) const EXPORT_NAME_REPLY_LENGTH: usize = 10;
-/// Zeros behind it, for servers that know no better.
+/// Zero padding after that reply, unless `NO_ZEROES` was negotiated.
 pub(super) const EXPORT_NAME_ZEROES: usize = 124;
 pub(super) const REQUEST_LENGTH: usize = 28;
 pub(super) const SIMPLE_REPLY_LENGTH: usize = 16;
 pub(super) const CHUNK_LENGTH: usize = 20;
 
-/// Longest payload of an option reply: an export's name, its description or a context's, each at most 4096, with their heads.
+/// Longest payload of an option reply: an export's name, its description or a context's name, each at most 4096 bytes, with headers.
 pub(super) const OPTION_PAYLOAD_MAX: u32 = 16 << 10;
-/// Replies to one option: a server may send as many pieces of information as it likes, but not for ever.
+/// Most replies to one option. The protocol sets no limit.
 pub(super) const OPTION_REPLIES_MAX: usize = 256;
 /// Longest string of the protocol.
 pub(super) const STRING_MAX: usize = 4096;
-/// Largest request for data, unless the server says less; also what a server must take if it says nothing.
+/// Largest data request, unless the server announces less. A server that announces nothing must accept this size.
 pub(super) const BLOCK_MAX: u32 = 32 << 20;
 /// Longest block status chunk: 256 Ki extents.
 pub(super) const STATUS_PAYLOAD_MAX: u32 = 4 + 8 * (256 << 10);
 /// Longest error chunk: a number, a text, an offset.
 pub(super) const ERROR_PAYLOAD_MAX: u32 = 4 + 2 + STRING_MAX as u32 + 8;
 
-/// The context that tells holes.
+/// The context that reports holes.
 pub(super) const BASE_ALLOCATION: &str = "base:allocation";
-/// Of `base:allocation`: reads as zeros. (The other bit tells that nothing is allocated, which does not mean zeros.)
+/// In `base:allocation`: reads as zeros. The other bit means unallocated, which does not imply zeros.
 pub(super) const STATE_ZERO: u32 = 2;
 
 /// Handshake flags.
 pub(super) const FIXED_NEWSTYLE: u16 = 1;
 pub(super) const NO_ZEROES: u16 = 2;
 
-/// What an export can do (transmission flags).
+/// An export's transmission flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Flags(pub(super) u16);
 
@@ -182,10 +182,10 @@ pub(super) enum OptionReplyKind {
     Ack,
     Info,
     MetaContext,
-    /// Not known, or forbidden by the server's policy: another way may do.
+    /// Unknown, or forbidden by the server's policy. A fallback may work.
     Unsupported,
     Refused(&'static str),
-    /// A kind that may be passed over.
+    /// A reply that may be ignored.
     Other,
 }
 
@@ -226,7 +226,7 @@ pub(super) enum Info {
     Other,
 }
 
-/// What lengths and offsets a server takes.
+/// A server's constraints on lengths and offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BlockSizes {
     /// Offsets and lengths are multiples of this; a power of two.
@@ -272,7 +272,7 @@ pub(super) fn export_name_reply(mut bytes: &[u8]) -> Result<(u64, Flags), NbdErr
     Ok((bytes.try_get_u64()?, Flags(bytes.try_get_u16()?)))
 }
 
-/// Reads the payload of a `META_CONTEXT` reply: the context's number and its name.
+/// Parses the payload of a `META_CONTEXT` reply: the context's id and name.
 pub(super) fn meta_context(mut payload: &[u8]) -> Result<(u32, &str), NbdError> {
     let id = payload.try_get_u32()?;
     let name = std::str::from_utf8(payload).map_err(|_| broken("the name of a context is no text"))?;
@@ -304,7 +304,7 @@ impl Request {
     }
 }
 
-/// Which head a reply has, by its first word.
+/// The kind of a reply, by its magic number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplyKind {
     Simple,
@@ -336,7 +336,7 @@ pub(super) fn simple_reply(mut bytes: &[u8]) -> Result<SimpleReply, NbdError> {
     })
 }
 
-/// The head of a structured reply chunk.
+/// The header of a structured reply chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Chunk {
     pub(super) kind: ChunkKind,
@@ -348,7 +348,7 @@ pub(super) struct Chunk {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ChunkKind {
-    /// Nothing, which is success.
+    /// No payload; success.
     None,
     /// An offset (8 bytes) and data.
     Data,
@@ -360,7 +360,7 @@ pub(super) enum ChunkKind {
     Error,
 }
 
-/// Reads the head of a structured reply chunk, with its first word.
+/// Parses the header of a structured reply chunk, including its magic number.
 pub(super) fn chunk(mut bytes: &[u8]) -> Result<Chunk, NbdError> {
     if reply_kind(bytes.try_get_u32()?)? != ReplyKind::Structured {
         return Err(broken("a reply does not start as one"));
@@ -420,7 +420,7 @@ pub(super) struct StatusExtent {
     pub(super) state: u32,
 }
 
-/// Reads the payload of a block status chunk: the context's number and extents, none empty, at least one.
+/// Parses the payload of a block status chunk: the context's id, and at least one extent. No extent is empty.
 pub(super) fn status(mut payload: &[u8]) -> Result<(u32, Vec<StatusExtent>), NbdError> {
     let context = payload.try_get_u32()?;
     if payload.is_empty() || !payload.len().is_multiple_of(8) {

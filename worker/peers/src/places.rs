@@ -1,8 +1,8 @@
-//! The stores of a vault as a lease names them, open and ready for use.
+//! Opens the stores of a vault that a lease names.
 //!
-//! A vault with one store is that store. Several stores are one backend, which [`Copies`] makes of them: anew for each attempt, since it remembers what the
-//! attempt has put where. A store that this worker does not reach is one of them, too. Others read it for a job that sees to a store ([`crate::relay`]). For all
-//! other jobs it answers nothing, so nobody takes its objects for missing.
+//! A single store is used directly. [`Copies`] combines several stores into one backend, once per attempt, since it tracks the attempt's writes.
+//! That backend includes stores that this worker cannot reach. Other workers relay them for a job that maintains a store ([`crate::relay`]).
+//! For all other jobs such a store is unavailable, so that its objects are never considered missing.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -20,15 +20,15 @@ use super::port::LeaseVault;
 use super::port::store::{StoreStanding, VaultStore};
 use crate::objects::{Objects, Shut};
 
-/// How long an attempt waits for the folder of a store that the log takes for away. No backup needs such a store, and a copy job has opened it just before.
+/// Timeout for opening a store that the log considers offline. No backup needs such a store, and a copy job has opened it just before.
 const AWAY_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Where this worker stands.
+/// This worker's region and reachable stores.
 #[derive(Debug, Clone, Default)]
 pub struct Reach {
-    /// Its region; may be empty.
+    /// May be empty.
     pub region: String,
-    /// Prefixes of the URLs of stores that it reaches; none: all.
+    /// URL prefixes of the reachable stores. Empty: all.
     pub stores: Vec<String>,
 }
 
@@ -38,14 +38,14 @@ impl Reach {
     }
 }
 
-/// One of several stores, and what became of opening it.
+/// One of several stores, and the result of opening it.
 #[derive(Clone)]
 pub struct Place {
     store: VaultStore,
     opened: Result<OpenStore, String>,
-    /// For how long the attempt has waited for it alone.
+    /// How long this store alone delayed the attempt.
     held_up: Duration,
-    /// Others read it for this worker.
+    /// Other workers relay the store to this one.
     is_relayed: bool,
 }
 
@@ -64,11 +64,8 @@ pub enum Places {
 impl Places {
     /// Opens all stores of a vault that has several, at the same time.
     ///
-    /// ◆ A folder on a dead share answers nobody. So when one store is open, the others have the time that a store may hold an attempt up ([`Copies::PATIENCE`]). The
-    /// attempt goes on without those that are late, as if they did not answer.
-    ///
-    /// # Errors
-    /// That of the main store, if none can be opened.
+    /// ◆ A directory on a dead share hangs. So once one store is open, the others get only [`Copies::PATIENCE`].
+    /// The attempt continues without the late ones, as if they were offline. If no store opens, returns the main store's error.
     pub async fn open<E, F>(
         lease: &LeaseVault,
         reach: &Reach,
@@ -135,7 +132,7 @@ impl Places {
         Ok(Self::Several { places, main, known })
     }
 
-    /// Takes stores, by number, that others read for this worker.
+    /// Adds the stores, by number, that other workers relay.
     pub fn relay(&mut self, relayed: Vec<(u16, OpenStore)>) {
         let Self::Several { places, .. } = self else { return };
         for (number, store) in relayed {
@@ -147,7 +144,7 @@ impl Places {
         }
     }
 
-    /// The URL of the main store, in one spelling. `url` is that of the lease.
+    /// The main store's canonical URL. `url` is the lease's.
     pub fn url(&self, url: &str) -> String {
         let open = match self {
             Self::One(store) => Some(store),
@@ -171,7 +168,7 @@ impl Places {
         stores.map(|store| Arc::clone(&store.counters)).collect()
     }
 
-    /// Makes what an attempt asks for objects. `pace` says what transfers to a store pass, by its URL.
+    /// Builds the backend for an attempt. `pace` gives the bandwidth limit for a store's URL.
     pub(crate) fn for_attempt(&self, url: &str, pace: impl Fn(&str) -> Pace) -> Objects {
         let (places, main, known) = match self {
             Self::One(store) => {
@@ -183,7 +180,7 @@ impl Places {
         let members = places.iter().map(|place| Member {
             number: place.store.number,
             backend: match &place.opened {
-                // Whoever reads it keeps to its limits. Those of the job and of this worker are left.
+                // The relaying worker applies the store's limits. Only the job's and this worker's limits remain.
                 Ok(store) if place.is_relayed => store.throttled(pace("")).backend,
                 Ok(store) => store.throttled(pace(&place.store.url)).backend,
                 Err(why) => Arc::new(Shut(why.clone())),
@@ -204,7 +201,7 @@ impl Places {
 }
 
 impl Place {
-    /// A store before anybody tries to open it.
+    /// A store that is not opened yet, and so counts as unreachable.
     fn beyond(store: &VaultStore) -> Self {
         Self {
             store: store.clone(),
@@ -221,7 +218,7 @@ impl Place {
         }
     }
 
-    /// Small for a store that readers ask early: one of this region, and then by how long it took to answer.
+    /// The sort key for reads: stores in this region first, then by latency.
     fn distance(&self, reach: &Reach) -> (bool, bool, bool, u64) {
         let Ok(open) = &self.opened else {
             return (true, true, true, 0);
@@ -232,7 +229,7 @@ impl Place {
     }
 }
 
-/// The store in which a point of this attempt will surely be whole: one that has its parent, and the main one if it can be.
+/// The store in which this attempt's point will surely be complete: one that has its parent, preferably the main store.
 fn anchor(places: &[Place], main: u16) -> u16 {
     let written = places.iter().filter(|place| place.store.is_written());
     let best = written.max_by_key(|place| {

@@ -1,4 +1,4 @@
-//! Works off what the log owes a store: first the packs of rows, and then the manifests of their points.
+//! Replicates a store's backlog from the log: first the packs of each row, then the manifests of its points.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,21 +15,20 @@ use crate::error::WorkerError;
 use crate::port::LoggedPoint;
 use crate::port::store::OwedRow;
 
-/// Rows that are worked off between two reports.
+/// Most rows between two progress reports.
 const ROWS: usize = 64;
-/// And packs: some 10 GB.
+/// Packs between two progress reports: about 10 GB.
 pub(super) const PACKS_A_STEP: usize = 320;
-/// Packs that a job remembers to be there.
+/// Size of the cache of packs that are known to be in the target store.
 const SEEN_MAX: usize = 1 << 18;
 
 impl Copier<'_> {
-    /// ◆ Whether points may be shown. If a pack was passed over, its data are where a list has moved them, and only a row of a list that is not older brings what leads
-    /// there.
+    /// ◆ Whether manifests may be published. The data of a skipped pack are where a pack list moved them.
+    /// Only the row of a list at least as new brings the objects that redirect there.
     pub(super) fn may_show(&self) -> bool {
         self.reached.passed <= self.reached.level.max(self.listed) || !holds(Rule::Defer)
     }
 
-    /// Works off all rows.
     pub(super) async fn work_off(&mut self) -> Result<(), WorkerError> {
         let (mut waiting, mut seen) = (Vec::new(), BTreeSet::new());
         let mut after = self.reached.level;
@@ -41,7 +40,7 @@ impl Copier<'_> {
             while let Some(step) = next_step(&mut rows) {
                 let last = step.last().map_or(after, |row| row.index);
                 if step.iter().any(|row| row.is_list && !self.knows_list(row.index)) {
-                    // The next lease has this list. What was done so far is reported.
+                    // The next lease includes this pack list. Progress so far is already reported.
                     return Ok(());
                 }
                 self.bring(&step, &mut seen).await?;
@@ -55,12 +54,12 @@ impl Copier<'_> {
             }
         }
         if !self.may_show() {
-            // The row of the list is worked off, or there was none for this store. By now it has all that was moved.
+            // The pack list's row is done, or this store had none. The store now has all moved data.
             self.take_list().await?;
         }
         if self.may_show() {
             self.show(waiting).await?;
-            // Nothing is owed up to the list either.
+            // The backlog is also empty up to the pack list.
             self.reached.done = self.reached.done.max(self.listed);
             self.reached.level = self.reached.done;
         }
@@ -71,7 +70,7 @@ impl Copier<'_> {
         self.list.as_ref().is_some_and(|list| list.at >= counted)
     }
 
-    /// Brings everything of some rows but the manifests. `seen` are packs that are there for sure.
+    /// Copies all objects of `rows` except manifests. `seen` are packs known to be in the target store.
     async fn bring(&mut self, rows: &[OwedRow], seen: &mut BTreeSet<PackId>) -> Result<(), WorkerError> {
         if seen.len() > SEEN_MAX {
             seen.clear();
@@ -79,7 +78,7 @@ impl Copier<'_> {
         let is_new = |row: &&OwedRow| row.index > self.reached.done;
         let (mut packs, mut segments, mut last) = (Vec::new(), Vec::new(), None);
         for row in rows.iter().filter(is_new) {
-            // ◆ Packs of points that were given up come, too: later points may have inherited from these.
+            // ◆ Also copy the packs of discarded points: later points may have inherited from them.
             if row.points.is_empty() && !row.is_list && !holds(Rule::Every) {
                 continue;
             }
@@ -92,7 +91,7 @@ impl Copier<'_> {
                     .map(|seq| PackId::new(part.writer, seq))
                     .or(last);
             }
-            // ◆ No other row may name these: the sessions that put them need not have committed anything.
+            // ◆ These packs may appear in no other row: the sessions that wrote them need not have committed anything.
             for run in row.placed.relies.iter().filter(|_| holds(Rule::Tell)) {
                 let relied = (0..run.count).map(|more| PackId::new(run.first.writer, run.first.seq + more));
                 packs.extend(relied.filter(|pack| !seen.contains(pack)));
@@ -103,7 +102,7 @@ impl Copier<'_> {
                 seen.insert(pack);
             }
         }
-        // Without a segment, an index is made from footers.
+        // If a segment is missing, the index is rebuilt from pack footers.
         self.copy_objects(segments).await?;
         self.last = last.filter(|pack| seen.contains(pack)).or(self.last);
         if rows.iter().any(|row| row.is_list) {
@@ -133,7 +132,7 @@ impl Copier<'_> {
         copies.try_collect().await
     }
 
-    /// Copies small objects, in any order. Returns how many no store has whole.
+    /// Copies small objects, in any order. Returns how many have no intact copy in any store.
     pub(super) async fn copy_objects(&self, names: Vec<String>) -> Result<usize, WorkerError> {
         self.copy_from(&self.sources(), names).await
     }
@@ -149,7 +148,7 @@ impl Copier<'_> {
         Ok(lost.count())
     }
 
-    /// Puts manifests of points whose packs are there.
+    /// Publishes the manifests of points whose packs are already copied.
     pub(super) async fn show(&mut self, points: Vec<LoggedPoint>) -> Result<(), WorkerError> {
         let mut whole = Vec::with_capacity(points.len());
         for logged in points {
@@ -167,10 +166,10 @@ impl Copier<'_> {
         let put: Vec<Copy> = puts.try_collect().await?;
         for (logged, copied) in whole.iter().zip(put) {
             if matches!(copied, Copy::Put(_) | Copy::There) {
-                // An earlier look may have missed something that is here by now.
+                // An earlier check may have missed an object that has arrived since.
                 self.harmed.brought(logged.point)?;
             } else if self.engine.port.counts(logged.point).await? {
-                // It was not given up meanwhile.
+                // The point was not discarded in the meantime.
                 tracing::error!(point = %logged.point, "no store has the manifest of this point whole");
                 self.harmed.insert(logged.point);
             }
@@ -178,12 +177,12 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Whether a point needs a pack that no store has whole, and that is not here.
+    /// Whether a point needs a pack that the target lacks and that no store has intact.
     async fn needs_lost(&self, logged: &LoggedPoint) -> Result<bool, WorkerError> {
         let vault = &self.engine.vault;
         let manifest = match read_logged(vault, logged.item, logged.point, &logged.manifest).await {
             Ok(manifest) => manifest,
-            // Whoever puts it finds that, too.
+            // Copying the manifest detects this loss, too.
             Err(error) if error.is_lost() => return Ok(false),
             Err(error) => return Err(error.into()),
         };
@@ -194,13 +193,12 @@ impl Copier<'_> {
         }
     }
 
-    /// Says which packs points need.
     pub(super) fn needed(&self, vault: &Arc<Vault>) -> Needed {
         Needed::new(Arc::clone(vault), &self.engine.spill)
     }
 }
 
-/// Takes the next rows that are worked off together. The row of a list is the last of them.
+/// Takes the next batch of rows. The row of a pack list ends a batch.
 fn next_step(rows: &mut VecDeque<OwedRow>) -> Option<Vec<OwedRow>> {
     let (mut step, mut packs) = (Vec::new(), 0);
     while let Some(row) = rows.pop_front() {

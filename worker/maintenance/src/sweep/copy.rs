@@ -1,9 +1,9 @@
-//! The third step: moves what points still need of packs that go. Several jobs may share it by packs.
+//! Step 3: moves live pieces out of condemned packs. Several jobs may split the work by pack.
 //!
-//! Restores of the newest points are to find what they need side by side. So pieces are copied in the order in which these restores read them.
+//! Pieces are copied in the order in which restores of the newest points read them, so that those restores read sequentially.
 //!
-//! A chunk may also be in a good pack. Then nothing is copied, and that place is noted. ◆ Leaves and nodes are copied as they are: another copy of a leaf has
-//! other hints, which the marks did not see. If a piece cannot be read, its pack stays.
+//! A chunk that is also in a good pack is not copied; that location is recorded instead. If a piece cannot be read, its pack stays.
+//! ◆ Leaves and nodes are copied as they are: another copy of a leaf has other hints, which the marks did not see.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,21 +27,21 @@ use crate::cores::Cores;
 use crate::error::WorkerError;
 use crate::port::sweep::{ItemShare, SweepWork, Swept};
 
-/// Pieces that one part moves: each takes some 300 bytes of memory. Packs beyond that wait for the next cycle.
+/// Most pieces that one job moves, at about 300 bytes of memory each. Further packs wait for the next run.
 const PIECES_MAX: usize = 1 << 18;
-/// Bytes that are read ahead, so that each frame is read once for all of its pieces among them.
+/// Read-ahead in bytes. Each frame is read once for all of its pieces in this window.
 const WINDOW: usize = 16 << 20;
-/// Frames that are read at the same time.
+/// Concurrent frame reads.
 const READS: usize = 8;
-/// The data in memory: two packs, what was read ahead, and frames that are being read, each encrypted, compressed and open.
+/// Memory budget: two packs, the read-ahead, and frames in flight, each in encrypted, compressed and plain form.
 const _: () = assert!(2 * PACK_ROOM + WINDOW + READS * 3 * FRAME_CHUNKS_PLAIN_MAX <= 128 << 20);
-/// Footers that are read at the same time.
+/// Concurrent footer reads.
 const FOOTERS: usize = 8;
-/// zstd level where nobody set one: what is moved stays for long, and nobody waits for it.
+/// Default zstd level: moved data stay for long, and nobody waits for the move.
 const THOROUGH: i32 = 9;
-/// Cores that compress. Each of them needs 12 MB at that level.
+/// Most cores that compress. Each needs 12 MB at that level.
 const CORES_MAX: usize = 8;
-/// Places in one paper: 24 bytes each.
+/// Locations in one step result, 24 bytes each.
 const PLACES_A_PAPER: usize = 1 << 17;
 
 pub(super) async fn run(
@@ -70,11 +70,11 @@ pub(super) async fn run(
     })
 }
 
-/// Tells which pieces were moved where.
+/// Writes the new locations of moved pieces as step results.
 pub(super) async fn put(papers: &mut PaperWriter<'_>, moved: &[Moved]) -> Result<(), WorkerError> {
     let (mut some, mut places) = (Vec::new(), 0);
     for one in moved {
-        // A pack without pieces has its name in the paper.
+        // A pack's name takes space even if the pack has no pieces.
         places += one.places().len() + 2;
         some.push(one.clone());
         if places >= PLACES_A_PAPER {
@@ -88,9 +88,9 @@ pub(super) async fn put(papers: &mut PaperWriter<'_>, moved: &[Moved]) -> Result
     Ok(())
 }
 
-/// Moves what is needed of this share of the packs that may go. Returns the packs of which nothing needed is left behind, with the new places.
+/// Moves the live pieces of this share of the deletable packs. Returns the packs that have no live piece left, with the new locations.
 ///
-/// `moved` are packs that have an object in `moved/` already. It cannot be changed any more, so if points need other pieces of such a pack, it stays.
+/// `moved` are packs that already have an object in `moved/`. That object is immutable, so the pack stays if points need other pieces of it.
 pub(super) async fn pieces(
     engine: &SweepEngine,
     work: &SweepWork,
@@ -118,7 +118,7 @@ pub(super) async fn pieces(
     mover.finish(&wanted).await
 }
 
-/// What points that count need of the packs of a share that may go.
+/// Selects this share of the deletable packs, with the pieces that live points need.
 fn choose(
     engine: &SweepEngine,
     work: &SweepWork,
@@ -160,16 +160,16 @@ fn choose(
     Ok(chosen)
 }
 
-/// The share of a worker if so many bytes are to be moved. None: others do all of it.
+/// A worker's share when `bytes` are to be moved. None: other workers do it all.
 ///
-/// Each worker fills a pack at least. Otherwise several workers would move small packs into as many small ones, and each cycle would move these again.
+/// Each worker fills at least one pack. Otherwise workers would repack small packs into equally many small ones, again in every run.
 fn worth_it(share: ItemShare, bytes: u64) -> Option<ItemShare> {
     let packs = u32::try_from(bytes / PACK_TARGET as u64).unwrap_or(u32::MAX);
     let parts = share.parts.min(packs).max(1);
     (share.number < parts).then_some(ItemShare { parts, ..share })
 }
 
-/// One of several shares. Neighbours stay together, as a session wrote them.
+/// One share of `all`. Adjacent packs stay together, as a session wrote them.
 fn share_of<T>(all: &[T], share: ItemShare) -> &[T] {
     let parts = share.parts.max(1) as usize;
     let at = |number: usize| all.len() * number / parts;
@@ -177,7 +177,6 @@ fn share_of<T>(all: &[T], share: ItemShare) -> &[T] {
     &all[at(number)..at(number + 1)]
 }
 
-/// A piece that is to be moved.
 #[derive(Debug, Clone, Copy)]
 struct Piece {
     at: Location,
@@ -187,10 +186,10 @@ struct Piece {
     length: usize,
 }
 
-/// By the old place: pack, frame, and place in the frame.
+/// Pieces to move, by old location: pack, frame, and position in the frame.
 type Wanted = BTreeMap<Location, Piece>;
 
-/// The pieces of packs as their footers name them. Packs with unreadable footers are left out, and those that are too much for one part.
+/// Reads the pieces to move from pack footers. Skips packs with unreadable footers, and packs beyond `PIECES_MAX`.
 async fn wanted(engine: &SweepEngine, chosen: Vec<PackNeeds>) -> Result<Wanted, WorkerError> {
     let vault = &engine.vault;
     let reads = chosen.into_iter().map(|needs| async move {
@@ -217,7 +216,7 @@ async fn wanted(engine: &SweepEngine, chosen: Vec<PackNeeds>) -> Result<Wanted, 
     Ok(wanted)
 }
 
-/// What is needed of a pack, if its footer has all of it.
+/// The live pieces of a pack. None if its footer does not cover all marks.
 fn pieces_of(needs: &PackNeeds, footer: &Footer) -> Option<Vec<Piece>> {
     let mut pieces = Vec::new();
     for (offset, needed) in &needs.frames {
@@ -257,7 +256,7 @@ fn pieces_of(needs: &PackNeeds, footer: &Footer) -> Option<Vec<Piece>> {
     Some(pieces)
 }
 
-/// The pieces in the order in which restores of the newest points read them, and then all others by their places.
+/// Orders pieces as restores of the newest points read them. All other pieces follow by location.
 fn in_order(wanted: &Wanted, marked: &Marked) -> Result<Vec<Piece>, tresor_storage::Error> {
     let mut order = Vec::with_capacity(wanted.len());
     let mut met = BTreeSet::new();
@@ -273,7 +272,7 @@ fn in_order(wanted: &Wanted, marked: &Marked) -> Result<Vec<Piece>, tresor_stora
     Ok(order)
 }
 
-/// How many of the next pieces are read ahead: one at least.
+/// How many of the next pieces fit into the read-ahead window; at least one.
 fn read_ahead(pieces: &[Piece]) -> usize {
     let mut bytes = 0;
     let fits = |piece: &&Piece| {
@@ -283,7 +282,7 @@ fn read_ahead(pieces: &[Piece]) -> usize {
     pieces.iter().take_while(fits).count().max(1)
 }
 
-/// What was read of pieces, by their old places. None: it cannot be read.
+/// Piece contents by old location. None: unreadable.
 type Read = BTreeMap<Location, Option<Bytes>>;
 
 /// Copies pieces into new packs.
@@ -293,17 +292,17 @@ struct Mover<'a> {
     reader: VaultReader,
     damage: KnownDamage,
     packs: PackWriter,
-    /// The frame that is being filled, and the old places of its chunks with those in the frame.
+    /// The frame being filled. `chunks` has each chunk's old location and its position in this frame.
     frame: Refill,
     chunks: Vec<(Location, u32)>,
-    /// Full frames that are compressed, with the same of their chunks.
+    /// Full frames being compressed, each with its `chunks`.
     coding: VecDeque<(Coding, Vec<(Location, u32)>)>,
     cores: Cores,
-    /// Leaves and nodes that go into the next frame, and their old places.
+    /// Leaves and nodes for the next frame, and their old locations.
     nodes: Vec<(ChunkId, Vec<u8>)>,
     nodes_at: Vec<Location>,
     nodes_bytes: usize,
-    /// Where pieces are now.
+    /// The new locations, by old pack.
     moved: BTreeMap<PackId, Moved>,
     counts: Counts,
 }
@@ -351,14 +350,14 @@ impl<'a> Mover<'a> {
             match read.remove(&piece.at).flatten() {
                 Some(data) if piece.is_recipe => self.add_node(&piece, &data).await?,
                 Some(data) => self.add_chunk(&piece, &data).await?,
-                // Its pack stays as it is.
+                // The piece's pack is kept.
                 None => tracing::warn!(pack = %piece.at.pack, id = %piece.id, "cannot move a piece that points need"),
             }
         }
         Ok(())
     }
 
-    /// Chunks that are in good packs, too.
+    /// Finds chunks that are also in good packs. Maps old locations to new ones.
     async fn look_up(&mut self, pieces: &[Piece]) -> BTreeMap<Location, Location> {
         let chunks: Vec<&Piece> = pieces.iter().filter(|piece| !piece.is_recipe).collect();
         let ids: Vec<ChunkId> = chunks.iter().map(|piece| piece.id).collect();
@@ -398,12 +397,12 @@ impl<'a> Mover<'a> {
         Ok(all)
     }
 
-    /// Reads pieces of one frame. What is returned are copies, so that the frame does not stay in memory.
+    /// Reads pieces of one frame. Returns copies, so that the frame can be freed.
     async fn read_frame(&self, pieces: Vec<Piece>) -> Result<Vec<(Location, Option<Bytes>)>, WorkerError> {
         let mut read = Vec::with_capacity(pieces.len());
         for piece in pieces {
             let data = match self.read_piece(&piece).await {
-                // Another copy of a chunk is as good.
+                // Any other copy of the chunk will do.
                 Err(error) if error.is_lost() && !piece.is_recipe => self.reader.chunk(piece.id, piece.at).await,
                 read => read,
             };
@@ -464,13 +463,13 @@ impl<'a> Mover<'a> {
         Ok(())
     }
 
-    /// Puts the first of the frames that are compressed into a pack. Returns whether there was one.
+    /// Appends the oldest compressed frame to a pack. Returns whether there was one.
     async fn place_first(&mut self) -> Result<bool, WorkerError> {
         let Some((coding, chunks)) = self.coding.pop_front() else {
             return Ok(false);
         };
         let placed = coding.place(&mut self.packs).await?;
-        // Nobody waits for these ids here, and they would pile up.
+        // Discard the settled ids: nothing waits for them here, and they would accumulate.
         drop(self.packs.take_settled().await?);
         self.steering.progress.add_stored(u64::from(placed.length));
         for (old, place) in chunks {
@@ -492,7 +491,7 @@ impl<'a> Mover<'a> {
         Ok(())
     }
 
-    /// Makes everything durable. ◆ Returns only packs of which each wanted piece has a new place.
+    /// Makes everything durable. ◆ Returns only packs in which every wanted piece has a new location.
     async fn finish(mut self, wanted: &Wanted) -> Result<(Vec<Moved>, Counts), WorkerError> {
         self.place_chunks().await?;
         while self.place_first().await? {}

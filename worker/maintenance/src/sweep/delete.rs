@@ -1,10 +1,10 @@
-//! The last step: deletes what the list calls gone. A worker may stop anywhere in it, and another one does all of it again.
+//! Last step: deletes the packs that the pack list calls gone. A worker may stop at any point, and another one repeats the whole step.
 //!
-//! ◆ The order protects what is needed, whoever holds the vault:
-//! 1. An object in `moved/` for each pack of which something was moved. The pack itself goes only after this was read back.
-//! 2. The catalogue that names the list, and then a look at the claims. So a cluster that takes the vault over either finds this list, or stops us here.
-//! 3. Manifests of points that were given up, so that nobody finds a point without its data.
-//! 4. Packs, and then what only served them.
+//! ◆ This order protects live data, whichever cluster holds the vault:
+//! 1. Write an object in `moved/` for each pack with moved pieces. The pack is deleted only after this object was read back.
+//! 2. Write the catalogue that names the list, then check the claims. A cluster that takes the vault over either finds this list or fences us here.
+//! 3. Delete the manifests of discarded (`given_up`) points, so that nobody finds a point without its data.
+//! 4. Delete the packs, then the objects that only served them.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ use crate::error::WorkerError;
 use crate::port::LoggedPoint;
 use crate::port::sweep::{Freed, ItemShare, SweepWork, Swept};
 
-/// The store in which the cycle deletes.
+/// The main store, in which garbage collection deletes.
 pub(super) struct Main<'a> {
     engine: &'a SweepEngine,
     here: Arc<Vault>,
@@ -49,7 +49,7 @@ impl Place for Main<'_> {
 }
 
 impl<'a> Main<'a> {
-    /// ◆ In other stores the copy jobs delete, as soon as they have what was moved.
+    /// ◆ In replicas, the copy jobs delete once the moved data have arrived.
     pub(super) fn of(engine: &'a SweepEngine) -> Self {
         let here = Vault::in_main(&engine.vault);
         Self { engine, here }
@@ -59,10 +59,10 @@ impl<'a> Main<'a> {
 pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<Swept, WorkerError> {
     let id = engine.list.map(|list| list.id);
     let id = id.ok_or_else(|| SweepError::Lacks(String::from("its list of packs")))?;
-    // If it is damaged, the list before it says what goes. The next cycle goes by that one, too, and lets the rest go.
+    // If the list is damaged, the previous list decides what is deleted. The next run also starts from that one, and deletes the rest.
     let list = read_or_before(&engine.vault, id).await?;
     if list.id != id {
-        // ◆ A later read may succeed. Then its packs would count as gone, though nothing leads on to what was moved out of them. So nobody may read it any more.
+        // ◆ Delete the damaged list. If a later read succeeded, its packs would count as gone without any redirect to their moved pieces.
         engine.check_claim().await?;
         let kept = objects(engine.vault.backend.as_ref(), &[names::list(id)]).await?;
         if !kept.is_empty() {
@@ -111,9 +111,9 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork) -> Result<Swept,
     })
 }
 
-/// On a full store: deletes what the list before lets go and is still there, and old checkpoints of slots.
+/// Frees space in a full store: deletes the remaining gone packs of the previous list, and old slot checkpoints.
 ///
-/// The cycle before has ended. So all objects in `moved/` are there, and the catalogue names its list.
+/// The previous run has ended, so all objects in `moved/` exist, and the catalogue names its list.
 pub(super) async fn make_room(engine: &SweepEngine, before: Option<&Before>) -> Result<(), WorkerError> {
     let main = Main::of(engine);
     if let Some(before) = before {
@@ -130,10 +130,10 @@ pub(super) async fn make_room(engine: &SweepEngine, before: Option<&Before>) -> 
     Ok(())
 }
 
-/// Deletes manifests of points that the log gave up, and tells the log. Returns how many.
+/// Deletes the manifests of discarded points, and reports that to the log. Returns how many.
 ///
-/// ◆ Whoever takes the vault over goes by this list. It hides a point only if the marks missed it and its session had ended at Begin. So all others keep their
-/// manifests until a later list has let their data go.
+/// ◆ A cluster that takes the vault over uses this list. The list hides a point only if the marks missed it and its session had ended at Begin.
+/// All other points therefore keep their manifests until a later list has released their data.
 async fn give_up(main: &Main<'_>, list: &List) -> Result<u64, WorkerError> {
     let (engine, here) = (main.engine, &main.here);
     let mut count = 0;
@@ -166,7 +166,7 @@ async fn give_up(main: &Main<'_>, list: &List) -> Result<u64, WorkerError> {
     Ok(count)
 }
 
-/// Who wrote a point. None: its manifest is gone, or nobody can read it and find the point.
+/// Reads a point's writer from its manifest. None: the manifest is missing or unreadable, so nobody can find the point.
 async fn read_writer(vault: &Vault, logged: LoggedPoint) -> Result<(PointId, String, Option<Writer>), WorkerError> {
     let name = names::point(logged.item, logged.point);
     match manifests::read(vault, &name).await {

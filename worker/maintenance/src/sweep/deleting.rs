@@ -1,6 +1,6 @@
-//! Deletes in one store what a list of packs lets go. Cycles do so in the main store, and copy jobs in the others.
+//! Deletes a pack list's gone packs in one store. Garbage collection does this in the main store, and copy jobs do it in replicas.
 //!
-//! ◆ Call `lead_on` before anything else: hints into packs that go must lead on.
+//! ◆ Call `lead_on` first: hints into deleted packs need their redirects in `moved/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,22 +18,22 @@ use crate::control::{ControlError, catalogue};
 use crate::damage::frame_of;
 use crate::error::{WorkerError, cause};
 
-/// Objects that are deleted between two looks at the claims. An object store takes so many in one request.
+/// Objects deleted between two claim checks. An object store accepts this many in one request.
 pub const BATCH: usize = 1000;
-/// Small objects that are put, read or deleted at the same time.
+/// Concurrent writes, reads or deletes of small objects.
 pub(super) const IN_FLIGHT: usize = 16;
 
-/// Where something is deleted.
+/// A store in which objects are deleted.
 #[async_trait]
 pub trait Place: Sync {
-    /// The vault in that store alone.
+    /// The vault, restricted to this store.
     fn here(&self) -> &Vault;
 
     /// ◆ Fails if another cluster has taken the vault over.
     async fn check_claim(&self) -> Result<(), ControlError>;
 }
 
-/// Packs that a list lets go and that are still there, with their lengths.
+/// Packs that the list calls gone and that still exist, with their lengths.
 pub fn gone(list: &List, names: &Names) -> BTreeMap<PackId, u32> {
     let packs = names.packs.iter();
     packs
@@ -41,16 +41,15 @@ pub fn gone(list: &List, names: &Names) -> BTreeMap<PackId, u32> {
         .collect()
 }
 
-/// What it takes to lead hints on.
+/// The inputs for writing redirects.
 pub(crate) struct Leading<'a> {
-    /// Where the papers of the cycle are read.
+    /// The vault from which the run's step results are read.
     pub papers: &'a Vault,
-    /// Who puts objects into `moved/`.
+    /// The writer of the objects in `moved/`.
     pub writer: Writer,
 }
 
-/// Makes sure that hints into gone packs lead on to what was moved. `here` is the vault in the store where they go. Returns the packs whose objects in `moved/` no hint
-/// needs.
+/// Writes the redirects from gone packs to their moved pieces, in the store of `here`. Returns the packs whose objects in `moved/` no hint needs.
 pub(crate) async fn lead_on(
     here: &Vault,
     leading: &Leading<'_>,
@@ -68,7 +67,7 @@ pub(crate) async fn lead_on(
             let some = match paper {
                 Ok(Paper::Moved(some)) => some,
                 Ok(_) => continue,
-                // A later cycle deletes papers after all of this. Then each pack that goes has its object, or is gone already.
+                // A later run deletes step results only after this work. By then each gone pack has its redirect or is deleted.
                 Err(error)
                     if (error.is_missing() || error.is_unseen())
                         && gone.keys().all(|pack| names.moved.contains(pack)) =>
@@ -90,7 +89,7 @@ pub(crate) async fn lead_on(
     Ok(unneeded)
 }
 
-/// Packs whose objects in `moved/` no hint needs, by the papers of a list. Papers that are gone tell nothing: then these objects stay.
+/// Packs whose objects in `moved/` no hint needs, according to the list's step results. If those results are missing, the objects stay.
 pub async fn unneeded(vault: &Vault, list: &List) -> Result<BTreeSet<PackId>, WorkerError> {
     let mut unneeded = BTreeSet::new();
     for session in &list.moves {
@@ -114,9 +113,9 @@ pub async fn unneeded(vault: &Vault, list: &List) -> Result<BTreeSet<PackId>, Wo
     Ok(unneeded)
 }
 
-/// ◆ Puts an object that leads to where pieces are now, and reads it back: soon it is the only one that knows.
+/// ◆ Writes a redirect and reads it back: soon it is the only record of the new locations.
 ///
-/// There may be one that leads elsewhere, because the log fell back into this cycle after an earlier end of it. That one is as good if it has all pieces.
+/// A different redirect may exist, if the log was rolled back into this run after the run had ended. It is accepted if it covers all pieces.
 async fn put_and_read(here: &Vault, writer: Writer, moved: Moved) -> Result<(), WorkerError> {
     if let Err(error) = put_moved(here, writer, &moved).await
         && !matches!(cause(&error), Error::Vault(VaultError::Collision(..)))
@@ -129,10 +128,10 @@ async fn put_and_read(here: &Vault, writer: Writer, moved: Moved) -> Result<(), 
     }
 }
 
-/// Packs that have to stay in a store, although a list lets them go. `damage` is what no store has whole.
+/// Packs that a store must keep although the list calls them gone. `damage` is what no store has intact.
 ///
-/// ◆ What was moved out of a pack may be damaged by now. Then the old pack has the only whole copy, and restores look for it there. It stays until nobody needs the
-/// damaged one any more.
+/// ◆ Moved pieces may have been damaged since the move. The old pack then has the only intact copy, and restores fall back to it.
+/// It stays until nothing needs the damaged copy.
 pub(crate) async fn still_needed(
     here: &Vault,
     damage: &Damage,
@@ -144,7 +143,7 @@ pub(crate) async fn still_needed(
     let looks = gone.into_iter().map(|pack| async move {
         let is_needed = match read_moved(here, pack).await {
             Ok(moved) => moved.places().any(|new| damage.has(frame_of(&new))),
-            // Nobody needs anything of it.
+            // No piece of this pack is needed.
             Err(error) if error.is_missing() => false,
             Err(error) if error.is_lost() => true,
             Err(error) => return Err(error),
@@ -156,10 +155,7 @@ pub(crate) async fn still_needed(
     Ok(needed.into_iter().flatten().collect())
 }
 
-/// Deletes packs. Returns those that the store keeps, as it may lock them for a time.
-///
-/// # Errors
-/// [`SweepError::Undeletable`] if it keeps all of them; those of the store.
+/// Deletes packs. Returns those that the store keeps, for example under an object lock. Fails with [`SweepError::Undeletable`] if it keeps all.
 pub(crate) async fn delete_packs(
     place: &dyn Place,
     packs: &BTreeMap<PackId, u32>,
@@ -172,7 +168,7 @@ pub(crate) async fn delete_packs(
     Ok(kept.iter().filter_map(|name| names::parse_pack(name)).collect())
 }
 
-/// Deletes objects, and looks at the claims again and again. Returns those that the store keeps.
+/// Deletes objects, and checks the claims before each batch. Returns those that the store keeps.
 pub async fn delete_all(place: &dyn Place, names: &[String]) -> Result<BTreeSet<String>, WorkerError> {
     let mut kept = BTreeSet::new();
     for some in names.chunks(BATCH) {
@@ -195,7 +191,7 @@ pub async fn objects(backend: &dyn Backend, names: &[String]) -> Result<BTreeSet
         Err(BackendError::Denied(..) | BackendError::Refused(..)) => {}
         Err(error) => Err(error).doing(|| String::from("delete objects"))?,
     }
-    // One of them may be locked, and the others not.
+    // Delete one by one: only some of the objects may be locked.
     let deletes = names.iter().map(|name| async move {
         let is_deleted = delete_if_allowed(backend, name).await;
         is_deleted.map(|is_deleted| (!is_deleted).then(|| name.clone()))
@@ -205,7 +201,7 @@ pub async fn objects(backend: &dyn Backend, names: &[String]) -> Result<BTreeSet
     Ok(kept.into_iter().flatten().collect())
 }
 
-/// Index segments of sessions that had ended and of which no pack is left.
+/// Index segments of ended sessions that have no pack left.
 pub fn segments(list: &List, names: &Names, kept: &BTreeSet<PackId>) -> Vec<String> {
     let packs = names.packs.iter().map(|(pack, _)| pack);
     let left = packs.filter(|pack| list.standing(*pack) != Standing::Gone || kept.contains(pack));
@@ -215,7 +211,7 @@ pub fn segments(list: &List, names: &Names, kept: &BTreeSet<PackId>) -> Vec<Stri
     unneeded.map(|segment| names::index_segment(*segment)).collect()
 }
 
-/// Lists and papers of earlier cycles. What a catalogue names stays, and what `stay` has.
+/// Pack lists and step results of earlier runs, except those in `stay` or named by a catalogue.
 pub(crate) async fn outdated(
     place: &dyn Place,
     list: &List,

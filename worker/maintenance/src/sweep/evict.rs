@@ -1,12 +1,12 @@
-//! Deletes unneeded packs without any put, for a store that is too full to take a list.
+//! Deletes unneeded packs without writing anything, for a store that is too full to accept a pack list.
 //!
-//! A list hides packs from backups before they go. Here the log does that:
-//! 1. Marks find the packs that no point needs, of sessions that had ended at Begin.
-//! 2. ◆ The log notes these packs as damaged. Later backups rely on none of them, and it refuses the commit of every earlier one.
-//! 3. ◆ The points are marked again, because one may have been committed between the first two steps. What it needs stays.
-//! 4. The manifests of points that were given up go, and then the packs. The claims are read before each batch.
+//! Normally a pack list hides packs from backups before their deletion. Here the log does that:
+//! 1. Marking finds the packs that no point needs, among sessions that had ended at Begin.
+//! 2. ◆ The log records these packs as damaged. Later backups rely on none of them, and the log refuses to commit any earlier backup.
+//! 3. ◆ The points are marked again, because one may have been committed between the first two steps. Its packs stay.
+//! 4. The manifests of discarded points are deleted, and then the packs. The claims are checked before each batch.
 //!
-//! The next list hides these packs, because it lacks them. When it counts, the log forgets the note.
+//! The next pack list lacks these packs, and so hides them. When that list is committed, the log drops the damage record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,13 +28,13 @@ use crate::damage::{is_in, of_packs};
 use crate::error::WorkerError;
 use crate::port::sweep::{ItemShare, SweepStep, SweepWork};
 
-/// Packs of one round, the largest first. The log keeps 1024 damaged places exactly, and would join more.
+/// Packs of one round, the largest first. The log records 1024 damaged ranges exactly, and would merge any more.
 const PACKS_MAX: usize = 500;
-/// How often, and how long, to wait until the store takes objects again. MinIO counts the use of a quota in the background.
+/// Retries, and the pause between them, until the store accepts objects again. MinIO updates quota usage in the background.
 const ROOM_TRIES: u32 = 45;
 const ROOM_PAUSE: Duration = Duration::from_secs(2);
 
-/// The log, as an eviction needs it.
+/// The log operations that an eviction needs.
 #[async_trait]
 pub trait Evictor: Sync {
     /// Returns when no backup can rely on these packs any more.
@@ -44,11 +44,8 @@ pub trait Evictor: Sync {
     async fn freed(&self, bytes: u64);
 }
 
-/// Deletes what no point needs, except for `spared`, and waits until the store takes objects again. Returns whether the log has fenced any pack.
-/// An earlier attempt may have ended after it had `fenced` some.
-///
-/// # Errors
-/// [`SweepError::StillFull`]; others by cause.
+/// Deletes unneeded packs except `spared`, and waits until the store accepts objects again. Returns whether the log has fenced any pack.
+/// `fenced` are packs that an earlier attempt fenced before it ended. Fails with [`SweepError::StillFull`] if the store stays full.
 pub async fn evict(
     engine: &SweepEngine,
     work: &SweepWork,
@@ -60,7 +57,7 @@ pub async fn evict(
         ..work.clone()
     };
     let before = engine.list_before(work).await?;
-    // ◆ Manifests that the log does not know become points first.
+    // ◆ First adopt the manifests that the log does not know.
     if super::names::read(engine, work, before.as_ref()).await?.is_none() {
         return Ok(true);
     }
@@ -70,7 +67,7 @@ pub async fn evict(
         let is_damaged = is_in(&engine.damage, *pack) && !is_in(fenced, *pack);
         !spared.contains(pack) && !is_damaged && may_evict(engine, work, before.as_ref(), *pack)
     });
-    // The list of the last step is that of this cycle. Nothing leads on from its gone packs yet, so hints into them still count.
+    // In the delete step, the list is this run's own. Its gone packs have no redirects yet, so hints into them still count.
     let before = before.as_ref().filter(|_| work.step != SweepStep::Delete);
     let mut largest = Vec::from_iter(unneeded(engine, work, before, &names, candidates.collect()).await?);
     largest.sort_by_key(|(_, length)| std::cmp::Reverse(*length));
@@ -103,7 +100,7 @@ pub async fn evict(
     }
 }
 
-/// Whether a pack may go if no point needs it. Unless somebody asked for the space now, people had their time to stop the deletion.
+/// Whether a pack may be deleted if no point needs it. Its grace period must have passed, unless the user asked for the space now.
 fn may_evict(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>, pack: PackId) -> bool {
     let (cluster, session) = (engine.claim.cluster, pack.writer.session);
     let is_open = session.0 >= work.begin || work.open.contains(&session);
@@ -114,7 +111,7 @@ fn may_evict(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>, pa
     is_ripe && (pack.writer.cluster != cluster || !is_open && !is_young)
 }
 
-/// Those of some packs that no point needs now.
+/// The subset of `packs` that no point needs now.
 async fn unneeded(
     engine: &SweepEngine,
     work: &SweepWork,
@@ -125,7 +122,7 @@ async fn unneeded(
     let marked = mark::all(engine, work, before, names.moved.clone()).await?;
     in_place(|| {
         for needs in marked.needs() {
-            // Other layers say what only forgotten points needed.
+            // Other layers hold the marks of forgotten points only.
             if let (0, needs) = needs? {
                 packs.remove(&needs.pack);
             }
@@ -134,7 +131,7 @@ async fn unneeded(
     })
 }
 
-/// Returns false if the store still refuses a small object for lack of space. The next step meets any other error itself.
+/// Returns false if the store still refuses a small object for lack of space. Other errors are left to the next step.
 async fn wait_for_room(store: &dyn Backend) -> bool {
     let name = format!("probe/{}", hex(&random_bytes::<16>()));
     for _ in 0..ROOM_TRIES {

@@ -1,4 +1,4 @@
-//! Reads manifests that the log does not know, so that they can become points.
+//! Reads manifests that the log does not know, so that they can be adopted as points.
 
 use tresor_storage::catalogue::Catalogue;
 use tresor_storage::ids::Writer;
@@ -10,20 +10,17 @@ use crate::control::manifests::{self, has_times};
 use crate::port::AdoptedPoint;
 use tresor_storage::vault::Vault;
 
-/// What a manifest turned out to be.
+/// The result of reading a manifest.
 pub enum Found {
-    /// A point, and who wrote it.
     Point(Box<AdoptedPoint>, Writer),
-    /// Nobody can read it, or tell how old it is.
+    /// The manifest is damaged, or its times are unreadable.
     Unreadable,
-    /// Somebody has deleted it since it was listed.
+    /// The manifest was deleted after it was listed.
     Gone,
 }
 
-/// Reads one manifest, with what a catalogue says of its point. Damage is told and stops nobody: the other points are there all the same.
-///
-/// # Errors
-/// Those of the store; [`Kind::Unsupported`](tresor_vocabulary::failure::Kind::Unsupported).
+/// Reads one manifest, and adds its point's state from the catalogue. Damage is only logged, so that the other points are still found.
+/// Fails on store errors and with [`Kind::Unsupported`](tresor_vocabulary::failure::Kind::Unsupported).
 pub async fn read(vault: &Vault, catalogue: &Catalogue, name: String) -> Result<Found, Error> {
     let (manifest, hash) = match manifests::read(vault, &name).await {
         Ok((manifest, hash)) if has_times(&manifest) => (manifest, hash),

@@ -1,4 +1,4 @@
-//! The fourth step: says in a list which packs are good, struck or gone. One job may do this and all steps before.
+//! Step 4: writes the pack list, which calls each pack good, condemned or gone. One job may do this and all earlier steps.
 
 use std::collections::BTreeSet;
 
@@ -19,17 +19,17 @@ use crate::damage::is_in;
 use crate::error::WorkerError;
 use crate::port::sweep::{ItemShare, ListSaid, PaperOf, SweepStep, SweepWork, Swept};
 
-/// What the steps before found out.
+/// The results of the earlier steps.
 struct Found {
     names: Names,
     marked: Marked,
-    /// Packs of which all that points need was moved.
+    /// Packs whose live pieces were all moved.
     moved: BTreeSet<PackId>,
-    /// Attempts whose papers say where it is.
+    /// Attempts whose step results have the new locations.
     moves: BTreeSet<SessionId>,
 }
 
-/// Does all steps in one job. Their papers stay in memory, but for moves, which whoever deletes needs.
+/// Does all steps in one job. Step results stay in memory, except the moves, which the delete step needs.
 pub(super) async fn alone(
     engine: &SweepEngine,
     work: &SweepWork,
@@ -55,7 +55,7 @@ pub(super) async fn alone(
     .await;
     let mut work = work.clone();
     let (moved, counts) = match moving {
-        // What goes without a move makes room for the moves of the next cycle.
+        // Deleting the packs that need no move frees space for the next run's moves.
         Err(error) if error.kind() == Kind::Full => {
             let error = chain(&error);
             tracing::warn!(
@@ -82,7 +82,7 @@ pub(super) async fn alone(
     })
 }
 
-/// Makes the list from what other jobs put.
+/// Builds the list from the step results of other jobs.
 pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> Result<Swept, WorkerError> {
     let moves = engine.attempts_at(work, |paper| paper.step == SweepStep::Move && paper.begin == work.begin);
     let mut moved = BTreeSet::new();
@@ -109,19 +109,19 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&
     })
 }
 
-/// Adds what this cycle has put: its packs came after the names were read. Without this, a small vault would seem to need nothing.
+/// Adds the packs that this run wrote after it listed the store. Otherwise a small vault would seem to need nothing.
 fn count_moved(said: &mut ListSaid, bytes: u64) {
     said.numbers.stored += bytes;
     said.numbers.needed += bytes;
 }
 
-/// Whether an earlier cycle made the marks.
+/// Whether an earlier run made the marks.
 fn reuses_marks(engine: &SweepEngine, work: &SweepWork) -> bool {
     let is_earlier = |paper: &PaperOf| paper.begin != work.begin;
     !engine.attempts_at(work, is_earlier).is_empty()
 }
 
-/// Makes the list and puts it. `moved` is what this attempt has moved itself.
+/// Builds and writes the list. `moved` is what this attempt has moved itself.
 async fn make(
     engine: &SweepEngine,
     work: &SweepWork,
@@ -141,7 +141,7 @@ async fn make(
     }
     let Found { marked, mut moves, .. } = found;
     let reuses_marks = reuses_marks(engine, work);
-    // Old marks do not know which hints lead through `moved/` by now. A full store takes as little as possible.
+    // Old marks do not know which hints now go through `moved/`. In a full store, write as little as possible.
     let unneeded: Vec<Moved> = match reuses_marks || work.urgent {
         true => Vec::new(),
         false => found
@@ -152,13 +152,13 @@ async fn make(
             .map(Moved::new)
             .collect(),
     };
-    // Only the second of two cycles that follow each other directly finds marks that still count.
+    // Marks can be reused only by the second of two back-to-back runs.
     let is_alone = work.step == SweepStep::Alone;
     let puts_marks = is_alone && !reuses_marks && !work.urgent && work.ripe == u64::MAX && moved.is_empty();
     said.has_marks = reuses_marks || puts_marks || !is_alone;
     list.points = marked.points().clone();
 
-    // ◆ All papers come before the list. So whoever goes by the list finds where everything is that was moved.
+    // ◆ Write all step results before the list, so that every reader of the list finds the moved pieces.
     let tells_moves = !moved.is_empty() || !unneeded.is_empty();
     if tells_moves || puts_marks {
         let mut papers = PaperWriter::new(&engine.vault, engine.attempt(work));
@@ -178,7 +178,7 @@ async fn make(
     Ok(said)
 }
 
-/// Decides which packs are good, struck or gone. Also returns how many bytes were moved: 0 only if nothing was.
+/// Decides which packs are good, condemned or gone. Also returns the bytes moved: 0 only if nothing was moved.
 fn plan(
     engine: &SweepEngine,
     work: &SweepWork,

@@ -1,4 +1,4 @@
-//! The second step: what points need. Several jobs may share it by items.
+//! Step 2: marks the pieces that points need. Several jobs may split the work by item.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,9 +22,9 @@ use crate::error::WorkerError;
 use crate::port::LoggedPoint;
 use crate::port::sweep::{ItemShare, PaperOf, SweepStep, SweepWork, Swept};
 
-/// Memory for marks. What is more waits on a disk.
+/// Memory for marks. The rest spills to disk.
 const MEMORY: usize = 64 << 20;
-/// On a full store: the disk of the worker may be the same one.
+/// The same when the store is full: the worker may spill to that same disk.
 const MEMORY_URGENT: usize = 512 << 20;
 /// Manifests read at once: they are small, and the store bounds what is in flight.
 const READS: usize = 24;
@@ -48,13 +48,13 @@ pub(super) async fn all(
     walk(engine, work, before, Some(moved), &shares).await
 }
 
-/// Attempts that put marks for this cycle. An earlier one made them if they serve again.
+/// Attempts that wrote marks for this run. Reused marks come from an earlier run.
 pub(super) fn attempts(engine: &SweepEngine, work: &SweepWork) -> Vec<ListId> {
     let has_marks = |paper: &PaperOf| matches!(paper.step, SweepStep::Alone | SweepStep::Mark);
     engine.attempts_at(work, has_marks)
 }
 
-/// Reads marks that other attempts put.
+/// Reads the marks that other attempts wrote.
 pub(super) async fn read(engine: &SweepEngine, work: &SweepWork) -> Result<Marked, WorkerError> {
     let (parts, memory) = (attempts(engine, work), memory(work));
     Ok(Marked::read(&engine.vault, &parts, &engine.spill, memory).await?)
@@ -64,13 +64,13 @@ fn memory(work: &SweepWork) -> usize {
     if work.urgent { MEMORY_URGENT } else { MEMORY }
 }
 
-/// Puts marks for other parts. Returns them.
+/// Writes marks as step results for other jobs, and returns the marks.
 pub(super) async fn put(papers: &mut PaperWriter<'_>, marked: Marked) -> Result<Marked, WorkerError> {
     let (to_store, mut from_marks) = mpsc::channel(1);
-    // This may read a file.
+    // This may read a spill file.
     let telling = blocking(move || {
         for paper in marked.papers() {
-            // Nobody listens if a put has failed.
+            // The receiver closes after a failed write.
             if to_store.blocking_send(paper).is_err() {
                 break;
             }
@@ -105,7 +105,7 @@ async fn walk(
     shares: &[ItemShare],
 ) -> Result<Marked, WorkerError> {
     let vault = &engine.vault;
-    // ◆ The main store says where pieces were moved. Another one may still lead to where an earlier cycle moved them.
+    // ◆ Read redirects from the main store only. A replica may still point to where an earlier run moved the pieces.
     let moves = Arc::new(MovedPlaces::new(Vault::in_main(vault), moved));
     let options = options(engine, work, before).await;
     let mut marker = Marker::new(Arc::clone(vault), Arc::clone(&engine.index), moves, options);
@@ -121,17 +121,16 @@ async fn walk(
             walked += counting.len();
         }
     }
-    // These come last, since only what no other point needs is marked for them.
+    // Forgotten points come last, because only pieces that no other point needs are marked for them.
     for (entry, point) in &forgotten {
         marker.forgotten(*entry, point).await?;
     }
     let marked = marker.finish();
-    // ◆ Whatever marks lack is deleted. They know their points, so whoever loses some of them on the way is found out.
+    // ◆ Unmarked data are deleted. The marks list their points, so that a point lost on the way is detected.
     assert_eq!(marked.points().len(), walked, "marks lack points that were walked");
     Ok(marked)
 }
 
-/// What a walk has to know of packs.
 async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> MarkOptions {
     let damage = KnownDamage::gather(engine.index.as_ref(), &engine.damage).await;
     let before = before.cloned();
@@ -145,7 +144,7 @@ async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>
             let at = struck.and_then(|before| before.list.struck_at(pack, before.counted, cluster));
             at.is_some_and(|at| may_go(at, ripe, &open))
         }),
-        // ◆ A gone pack may be deleted at any moment. So whoever is led there, and not on by `moved/`, looks for another copy.
+        // ◆ A gone pack may be deleted at any moment. So a hint into it without a redirect in `moved/` must resolve to another copy.
         damaged: Arc::new(move |at: &Location| {
             let is_gone = |before: &Before| before.list.standing(at.pack) == Standing::Gone;
             damage.harms(*at) || before.as_ref().is_some_and(is_gone)
@@ -153,11 +152,9 @@ async fn options(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>
     }
 }
 
-/// The manifests of an item's points that count, the newest first. Adds those whose data somebody wants to be deleted soon to `forgotten`, with the entry of the
-/// log that says so.
+/// The manifests of an item's live points, newest first. Points whose data must go soon are added to `forgotten`, with that log index.
 ///
-/// # Errors
-/// If a manifest that counts cannot be read. ◆ An error never means that nothing is needed.
+/// ◆ Fails if a live point's manifest cannot be read: an error never means that nothing is needed.
 async fn read_points(
     engine: &SweepEngine,
     points: Vec<LoggedPoint>,
@@ -170,7 +167,7 @@ async fn read_points(
             None => {
                 let read = manifests::read_logged(vault, item, point, &logged.manifest).await;
                 match read.doing(|| format!("mark what point {point} needs")) {
-                    // ◆ Perhaps only a store that does not answer has it. What it needs is in other stores, too, and would go there.
+                    // ◆ An offline store may have the only copy of the manifest. Its packs are in other stores too, and would be deleted there.
                     Err(error) if error.is_unseen() && !holds(Rule::Unseen) => Ok(None),
                     read => Ok(Some((None, read?))),
                 }
@@ -178,7 +175,7 @@ async fn read_points(
             Some(0) => Ok(None),
             Some(entry) => match manifests::read(vault, &names::point(item, point)).await {
                 Ok((manifest, _)) => Ok(Some((Some(entry), manifest))),
-                // It is deleted already, or tells nothing.
+                // The manifest is already deleted, or unreadable.
                 Err(error) if error.is_lost() || error.is_unseen() => Ok(None),
                 Err(error) => Err(error),
             },

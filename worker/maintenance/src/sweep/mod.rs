@@ -1,12 +1,12 @@
-//! Parts of a cycle, which frees the space of what no recovery point needs any more. [`tresor_storage::sweep`] has its objects and its decisions.
+//! The jobs of a garbage collection run (a "cycle"). [`tresor_storage::sweep`] has the run's objects and decisions.
 //!
 //! ```text
 //! names ▸ mark ▸ copy ▸ list ▸ (the log makes the list count) ▸ delete
 //! ```
-//! One job does all up to the list, or several workers share it. Then they tell each other by papers in the store what they found out. A part that is done
-//! again does no harm: each attempt puts objects of its own, and nothing counts before the log has its report.
+//! One job does all steps up to the list, or several workers share them and exchange step results (`Paper`) through the store.
+//! Repeating a job is harmless: each attempt writes its own objects, and nothing takes effect before the log has its report.
 //!
-//! ◆ Each part puts the fence before anything else, which keeps out programs that know no lists. It looks at the claims before it deletes.
+//! ◆ Each job first writes the fence, which keeps out versions that do not know pack lists. It checks the claims before it deletes.
 
 mod copy;
 mod delete;
@@ -47,74 +47,66 @@ pub use found::Found;
 pub use found::read as read_found;
 pub use taken::{given_up_by_former, list_of_former, points_of_former};
 
-/// In how many looks the points of a vault are read: a worker never has all of three million in memory.
+/// Number of queries over which a vault's points are read, so that a worker never holds three million in memory.
 const LOOKS: u32 = 16;
 
-/// Who knows the points, and decides what counts.
+/// Access to the log, which knows the points and commits a run's results.
 #[async_trait]
 pub trait SweepPort: Send + Sync + 'static {
-    /// Points of some items, all of each item at one moment, and those of them that were given up.
+    /// The points of a share of the items, including discarded ones. Each item's points are read atomically.
     async fn points(&self, share: ItemShare) -> Result<Vec<LoggedPoint>, ControlError>;
 
-    /// Takes points in that the log did not know, but for those whose sessions are open. Returns how many of them are new.
+    /// Adopts points that the log did not know, except those of open sessions. Returns how many are new.
     async fn adopt(&self, found: &[AdoptedPoint]) -> Result<u64, ControlError>;
 
     /// Returns when the newest catalogue of the vault names the list.
     async fn put_catalogue(&self, list: ListId) -> Result<(), ControlError>;
 
-    /// Forgets points that were given up, or that the part has just handed over: their manifests are deleted.
+    /// Forgets discarded or just adopted points whose manifests are deleted.
     async fn dropped(&self, points: &[PointId]) -> Result<(), ControlError>;
 
     /// Fails if another cluster has taken the vault over.
     async fn check_claim(&self) -> Result<(), ControlError>;
 
-    /// Has a store compared with the others.
+    /// Marks a store as needing a resync with the others.
     async fn doubt(&self, store: u16, why: &str) -> Result<(), ControlError>;
 }
 
-/// What a part works with.
+/// The context of a garbage collection job.
 pub struct SweepEngine {
-    /// The vault.
     pub vault: Arc<Vault>,
-    /// Its index.
     pub index: Arc<dyn ChunkIndex>,
-    /// Who knows the points.
     pub port: Arc<dyn SweepPort>,
     /// The claim under which the cluster holds the vault.
     pub claim: ListedClaim,
-    /// The attempt's session.
     pub session: Session,
-    /// The newest list: for [`SweepStep::Delete`] that of the cycle, for others the one before.
+    /// The newest pack list: this run's for [`SweepStep::Delete`], the previous run's for other steps.
     pub list: Option<KnownList>,
-    /// Where verifies have found damage.
+    /// Damage that verify jobs have found.
     pub damage: Arc<Damage>,
-    /// A folder for marks that do not fit into memory.
+    /// A directory for marks that do not fit into memory.
     pub spill: PathBuf,
-    /// How much of the machine to use.
+    /// How much of the host to use.
     pub effort: Effort,
 }
 
-/// Why a part did not come to its end.
 #[derive(Debug, thiserror::Error)]
 pub enum SweepError {
-    /// An object that another part put is not there.
+    /// An object that another job wrote is missing.
     #[error("the cycle lacks {0}")]
     Lacks(String),
-    /// What was put reads back as something else.
+    /// An object read back differs from what was written.
     #[error("the store did not keep {0} as it was put")]
     NotKept(String),
-    /// A manifest of a point that the log does not know.
     #[error(
         "cannot read {0}, of a point that the cluster does not know; put a whole copy of this object back, or delete it if the point is lost"
     )]
     Unreadable(String),
-    /// A manifest of a point that the log does not know, and that the main store lacks.
     #[error("{0}, of a point that the cluster does not know, is only in another store, which has to be compared first")]
     Elsewhere(String),
-    /// The store takes no object, although so many bytes were deleted.
+    /// The store is still full after this many bytes were deleted.
     #[error("the store is still full after {} were deleted, which no point needed", human::size(*.0))]
     StillFull(u64),
-    /// The store lets nobody delete.
     #[error(
         "the store gives no permission to delete objects; if it locks them for a time, let packs stay for that time with --min-age"
     )]
@@ -128,7 +120,6 @@ impl From<SweepError> for WorkerError {
 }
 
 impl SweepError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Lacks(_) | Self::NotKept(_) | Self::Unreadable(_) => Kind::Corrupt,
@@ -139,16 +130,16 @@ impl SweepError {
     }
 }
 
-/// The list before.
+/// The previous pack list.
 #[derive(Clone)]
 struct Before {
     list: Arc<List>,
-    /// The entry of the log at which it counted.
+    /// The log index at which the list was committed.
     counted: u64,
 }
 
 impl SweepEngine {
-    /// The name of what this attempt puts.
+    /// The id under which this attempt writes its objects.
     fn attempt(&self, work: &SweepWork) -> ListId {
         ListId {
             cluster: self.claim.cluster,
@@ -157,7 +148,7 @@ impl SweepEngine {
         }
     }
 
-    /// The name of what another attempt has put.
+    /// The id under which another attempt wrote its objects.
     fn other(&self, paper: &PaperOf) -> ListId {
         ListId {
             cluster: self.claim.cluster,
@@ -166,16 +157,13 @@ impl SweepEngine {
         }
     }
 
-    /// The attempts of a step whose papers this part goes by.
+    /// The attempts whose step results this job uses, filtered by `is_meant`.
     fn attempts_at(&self, work: &SweepWork, is_meant: impl Fn(&PaperOf) -> bool) -> Vec<ListId> {
         let meant = work.papers.iter().filter(|paper| is_meant(paper));
         meant.map(|paper| self.other(paper)).collect()
     }
 
-    /// ◆ The holder looks at the claims before it deletes. If another cluster has taken the vault over, this deletes nothing.
-    ///
-    /// # Errors
-    /// [`ControlError::Fenced`] then; those of the store.
+    /// ◆ Call before deleting. Fails with [`ControlError::Fenced`] if another cluster has taken the vault over, so that nothing is deleted.
     async fn check_claim(&self) -> Result<(), ControlError> {
         match holds(Rule::Claim) {
             true => self.port.check_claim().await,
@@ -195,10 +183,7 @@ impl SweepEngine {
     }
 }
 
-/// Does a part of a cycle.
-///
-/// # Errors
-/// By cause; [`WorkerError::Interrupted`] when told to stop. What it put is garbage then, which a later cycle deletes.
+/// Runs one job of a garbage collection run. Returns [`WorkerError::Interrupted`] when cancelled; a later run deletes what the job wrote.
 pub async fn run_part(engine: &SweepEngine, work: &SweepWork, steering: Steering) -> Result<Swept, WorkerError> {
     tokio::select! {
         swept = Box::pin(part(engine, work, &steering)) => swept,
@@ -208,7 +193,7 @@ pub async fn run_part(engine: &SweepEngine, work: &SweepWork, steering: Steering
 
 async fn part(engine: &SweepEngine, work: &SweepWork, steering: &Steering) -> Result<Swept, WorkerError> {
     engine.check_claim().await?;
-    // A full store takes no object. One that has a list has the fence, too.
+    // A full store accepts no object. A store with a pack list already has the fence.
     if !(work.dry || work.urgent && engine.list.is_some()) {
         put_fence(engine.vault.backend.as_ref(), engine.vault.id, &now(), PROGRAM).await?;
     }
@@ -230,7 +215,7 @@ async fn part(engine: &SweepEngine, work: &SweepWork, steering: &Steering) -> Re
     }
 }
 
-/// Runs something that computes for a while, or reads a file, without moving it to another thread.
+/// Runs a long computation or a file read on the current thread.
 fn in_place<T>(run: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => tokio::task::block_in_place(run),

@@ -1,4 +1,4 @@
-//! The first step: which packs and manifests the vault has. Manifests that the log does not know become points.
+//! Step 1: lists the vault's packs and manifests. Manifests that the log does not know are adopted as points.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -20,11 +20,11 @@ use crate::error::WorkerError;
 use crate::port::AdoptedPoint;
 use crate::port::sweep::{ItemShare, PaperOf, SweepStep, SweepWork, Swept};
 
-/// Packs of one paper: some megabytes.
+/// Packs in one step result: a few megabytes.
 const PACKS_A_PAPER: usize = 1 << 20;
 /// Manifests read at once: they are small, and the store bounds what is in flight.
 const READS: usize = 24;
-/// Points of one call: some hundred kilobytes, one entry of the log.
+/// Points in one call: a few hundred kilobytes, one log entry.
 const BATCH: usize = 500;
 
 pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&Before>) -> Result<Swept, WorkerError> {
@@ -39,7 +39,7 @@ pub(super) async fn run(engine: &SweepEngine, work: &SweepWork, before: Option<&
     Ok(Swept::default())
 }
 
-/// Reads the names, and sees to manifests that the log does not know. None: some of them became points, so the cycle begins anew.
+/// Lists the vault, and handles manifests that the log does not know. None: some were adopted, so the run restarts.
 pub(super) async fn read(
     engine: &SweepEngine,
     work: &SweepWork,
@@ -59,7 +59,7 @@ pub(super) async fn read(
     Ok(Some(names))
 }
 
-/// What the next parts need of it.
+/// The parts of the listing that later jobs need, as step results.
 fn papers_of(names: &Names) -> Vec<Paper> {
     let mut papers = Vec::new();
     let mut packs = names.packs.iter();
@@ -76,7 +76,7 @@ fn papers_of(names: &Names) -> Vec<Paper> {
     papers
 }
 
-/// What the first step of this cycle found, as far as a list needs it.
+/// Reads this run's listing back from its step results, as far as a pack list needs it.
 pub(super) async fn of_papers(engine: &SweepEngine, work: &SweepWork) -> Result<Names, WorkerError> {
     let is_of_names = |paper: &PaperOf| paper.step == SweepStep::Names && paper.begin == work.begin;
     let attempt = engine.attempts_at(work, is_of_names).pop();
@@ -98,15 +98,14 @@ pub(super) async fn of_papers(engine: &SweepEngine, work: &SweepWork) -> Result<
     })
 }
 
-/// ◆ A manifest that the log does not know becomes a point, since the log may have fallen back behind it. But if its session had ended when the newest list was
-/// begun, and the marks of that list did not see it, it came too late: what it needs may be gone. Then it is deleted. Returns how many became points.
+/// ◆ Adopts manifests that the log does not know, since the log may have been rolled back. Returns how many became points.
 ///
-/// The marks may have seen a point that the log lacks: whoever took the vault over could not read its manifest then.
+/// A manifest is too late if its session had ended when the newest list was begun, and that list's marks did not see it.
+/// Its data may be gone, so it is deleted. The marks may have seen a point that the log lacks, if its manifest was unreadable at a takeover.
 ///
-/// A session may be about to commit its manifest. The log leaves those out whose sessions are open. A worker cannot tell: a log that fell back gives numbers
-/// again that it gave before.
+/// A session may be about to commit its manifest, so the log skips open sessions. A worker cannot tell: a rolled-back log reuses session numbers.
 async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -> Result<u64, WorkerError> {
-    // The log is asked after the manifests were listed, so it knows all of them that have counted until then.
+    // Query the log after listing the manifests, so that it knows every one committed until then.
     let known = known_points(engine).await?;
     let unknown = names.manifests.iter().filter(|(_, point)| !known.contains(point));
     let unknown: Vec<String> = unknown.map(|(item, point)| names::point(*item, *point)).collect();
@@ -125,7 +124,7 @@ async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -
     while let Some((name, read)) = reads.next().await {
         let (mut point, writer) = match read? {
             Found::Point(point, writer) => (point, writer),
-            // ◆ Nobody knows what it needs. An error never means that this is nothing.
+            // ◆ The point's needs are unknown. An error never means that nothing is needed.
             Found::Unreadable => return Err(SweepError::Unreadable(name).into()),
             Found::Gone => continue,
         };
@@ -134,7 +133,7 @@ async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -
             late.push(name);
             continue;
         }
-        // ◆ The log would take the point for whole in the main store. Copy jobs bring it there, and hand it over then.
+        // ◆ The log would assume that the point is complete in the main store. Copy jobs bring it there first, and then have it adopted.
         if !is_there(main.backend.as_ref(), &name).await? {
             elsewhere = Some(name);
             continue;
@@ -145,7 +144,7 @@ async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -
     if late.is_empty() && found.is_empty() && elsewhere.is_none() {
         return Ok(0);
     }
-    // Another cluster may hold the vault by now. Then these are its points.
+    // Another cluster may hold the vault by now, and then owns these points.
     engine.check_claim().await?;
     if !late.is_empty() {
         tracing::info!(
@@ -157,14 +156,14 @@ async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -
     let mut adopted = 0;
     for found in found.chunks(BATCH) {
         adopted += engine.port.adopt(found).await?;
-        // ◆ A worker deletes its manifest if the log refuses the point. It asks the log again after that, but may have done so before this call.
+        // ◆ A worker deletes its manifest if the log refuses the point. It then queries the log again, but may have done so before this call.
         let gone = gone(vault, found).await?;
         if !gone.is_empty() {
             engine.port.dropped(&gone).await?;
         }
     }
     match elsewhere {
-        // ◆ The marks would not see what it needs.
+        // ◆ The marks would miss this point's data.
         Some(name) if adopted == 0 => {
             let error = SweepError::Elsewhere(name.clone());
             doubt_holders(engine, &name, &error.to_string()).await?;
@@ -174,11 +173,11 @@ async fn take_in(engine: &SweepEngine, before: Option<&Before>, names: &Names) -
     }
 }
 
-/// Has the stores compared that have an object which the main one lacks. The next cycle finds it there.
+/// Requests a resync of the stores that have an object which the main store lacks. The next run finds it in the main store.
 async fn doubt_holders(engine: &SweepEngine, name: &str, why: &str) -> Result<(), WorkerError> {
     let members = engine.vault.copies().map(|copies| copies.members());
     for member in members.unwrap_or_default() {
-        // One that does not answer now may answer the next cycle.
+        // A store that is offline now may answer in the next run.
         if is_there(member.backend.as_ref(), name).await.unwrap_or(false) {
             engine.port.doubt(member.number, why).await?;
         }
@@ -186,7 +185,7 @@ async fn doubt_holders(engine: &SweepEngine, name: &str, why: &str) -> Result<()
     Ok(())
 }
 
-/// Points whose manifests somebody has deleted since they were read.
+/// Points whose manifests were deleted after they were read.
 async fn gone(vault: &Vault, found: &[AdoptedPoint]) -> Result<Vec<PointId>, WorkerError> {
     let looks = found.iter().map(|found| async move {
         let is_there = is_there(vault.backend.as_ref(), &names::point(found.item, found.point)).await?;

@@ -1,4 +1,4 @@
-//! What a cluster goes by that takes a vault over: nobody tells it what the former holder's log knew.
+//! Reads a vault's state for a cluster that takes it over, and that has no access to the former holder's log.
 
 use futures::{Stream, StreamExt as _, TryStreamExt as _, future, stream};
 use tresor_storage::catalogue::Catalogue;
@@ -17,12 +17,9 @@ use crate::port::LoggedPoint;
 /// Manifests read at once: they are small, and the store bounds what is in flight.
 const READS: usize = 24;
 
-/// The list of packs that the newest catalogue names.
+/// The pack list that the newest catalogue names. Fails if both this list and the previous one are damaged.
 ///
-/// ◆ The former holder may have begun to delete by this list, and its deletes may come late. So the cluster goes by it, too.
-///
-/// # Errors
-/// Those of the store; damage of this list and of the one before.
+/// ◆ The former holder may have begun to delete by this list, and its deletes may arrive late. So the new cluster uses the same list.
 pub async fn list_of_former(vault: &Vault, catalogue: &Catalogue) -> Result<Option<List>> {
     match catalogue.list.filter(|_| holds(Rule::Adopt)) {
         Some(list) => read_or_before(vault, list).await.map(Some),
@@ -30,10 +27,10 @@ pub async fn list_of_former(vault: &Vault, catalogue: &Catalogue) -> Result<Opti
     }
 }
 
-/// The points of the vault, and what is left of others. `list` is that of the former holder.
+/// The vault's points, and its unreadable or deleted manifests. `list` is the former holder's.
 ///
-/// ◆ A manifest counts only if the marks of the list saw its point, or if its session had not ended when that cycle began. Others were given up, and their data
-/// may be gone.
+/// ◆ A manifest is valid only if the list's marks saw its point, or its session had not ended when that run began.
+/// Other points were discarded, and their data may be gone.
 pub fn points_of_former<'a>(
     vault: &'a Vault,
     catalogue: &'a Catalogue,
@@ -55,13 +52,10 @@ pub fn points_of_former<'a>(
     read.try_filter(move |found| future::ready(counts(found)))
 }
 
-/// Which of the points that a log knows the former holder gave up since. Their data may be gone. `list` is that of the former holder.
+/// The points in the log that the former holder has since discarded. Their data may be gone. `list` is the former holder's.
 ///
-/// A log can be older than the vault: somebody made it again from a backup, or its cluster held the vault before. ◆ A point of the list whose manifest is missing
-/// was not given up but lost, and people have to see that.
-///
-/// # Errors
-/// Those of the store.
+/// A log can be older than the vault: it was restored from a backup, or its cluster held the vault earlier.
+/// ◆ A point of the list whose manifest is missing is lost, not discarded, and the operator must see that.
 pub async fn given_up_by_former(vault: &Vault, list: &List, logged: Vec<LoggedPoint>) -> Result<Vec<PointId>> {
     let doubtful = logged.into_iter().filter(|logged| !list.points.contains(&logged.point));
     let doubtful: Vec<LoggedPoint> = doubtful.collect();
@@ -70,7 +64,7 @@ pub async fn given_up_by_former(vault: &Vault, list: &List, logged: Vec<LoggedPo
         let counts = match manifests::read(vault, &names::point(logged.item, point)).await {
             Ok((manifest, _)) => list.counts(point, manifest.writer),
             Err(error) if error.is_missing() => false,
-            // Nobody can tell whether it counts, so it stays.
+            // The point's validity is unknown, so keep it.
             Err(error) if is_damage(&error) => true,
             Err(error) => return Err(error),
         };

@@ -1,6 +1,6 @@
-//! Reads the archives that the image makes: tar in the format of POSIX, with GNU's sparse files. Pure.
+//! Parses the image's archives: POSIX tar with GNU sparse files. Pure.
 //!
-//! Sources: POSIX.1-2017 `pax`, and "GNU Extended Sparse Format" in GNU tar's manual (version 1.0). Whoever made the archive is foreign, so every length is bounded.
+//! Sources: POSIX.1-2017 `pax`, and "GNU Extended Sparse Format" in GNU tar's manual (version 1.0). Input is untrusted, so every length is bounded.
 //!
 //! ```text
 //! header 512 B · contents, filled up to 512 B · header …      two headers of zeros at the end
@@ -16,27 +16,25 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use super::wire::ProtocolError;
 
 const BLOCK: usize = 512;
-/// Longest description of one file: extended attributes have 64 KiB each, and few files have more than some.
+/// Longest extended header: extended attributes have up to 64 KiB each, and few files have many.
 const MORE_MAX: usize = 4 << 20;
-/// Longest map of a sparse file, bytes: each part takes about 20.
+/// Longest map of a sparse file in bytes. Each extent takes about 20.
 const MAP_MAX: usize = 64 << 20;
 
-/// What is in an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Kind {
     File,
-    /// The same file as another one of the archive.
+    /// Names an earlier member of the archive.
     HardLink(Vec<u8>),
     Link(Vec<u8>),
     Folder,
     Pipe,
     CharDevice(u32, u32),
     BlockDevice(u32, u32),
-    /// Something that this version does not know.
+    /// A member type that this version does not know.
     Other,
 }
 
-/// A file of an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Member {
     pub(super) path: Vec<u8>,
@@ -44,11 +42,11 @@ pub(super) struct Member {
     pub(super) mode: u32,
     pub(super) owner: u32,
     pub(super) group: u32,
-    /// Its whole length, with holes.
+    /// Apparent size, including holes.
     pub(super) size: u64,
-    /// Seconds since 1970, and nanoseconds behind that.
+    /// Unix time in seconds, and nanoseconds.
     pub(super) modified: (i64, u32),
-    /// Extended attributes, with access lists as the kernel has them.
+    /// Extended attributes, including ACLs in the kernel's format.
     pub(super) attributes: Attributes,
 }
 
@@ -58,41 +56,40 @@ type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
 /// Offsets and lengths.
 type Parts = Vec<(u64, u64)>;
 
-/// A piece of an archive.
+/// An event of the archive parser.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Piece {
     Member(Box<Member>),
-    /// Contents of the last member, from an offset on.
+    /// Contents of the last member, at an offset.
     Data {
         offset: u64,
         data: Bytes,
     },
-    /// Nothing follows.
     End,
 }
 
-/// What is left of the contents of a member.
+/// The unread contents of a member.
 #[derive(Debug, Default)]
 struct Contents {
-    /// Bytes in the archive, without what fills them up.
+    /// Bytes left in the archive, without padding.
     left: u64,
     fill: usize,
-    /// Where the next data belong, and how much of it lies there in one piece. The last part comes first.
+    /// The remaining extents, in reverse order.
     parts: Parts,
 }
 
 #[derive(Debug)]
 enum State {
     Header,
-    /// So many bytes tell more of the next member.
+    /// Reading an extended header of this length.
     More {
         length: usize,
         is_global: bool,
     },
-    /// A sparse file begins with the map of its parts.
+    /// Reading the extent map with which a sparse file begins.
     Map {
         left: u64,
-        /// So much of it was looked at, and so many lines end there.
+        /// Bytes scanned so far, and the newlines among them.
         looked: usize,
         lines: u64,
     },
@@ -100,7 +97,7 @@ enum State {
     End,
 }
 
-/// An archive as it comes in.
+/// A streaming tar parser.
 #[derive(Debug)]
 pub(super) struct Archive {
     buffer: BytesMut,
@@ -121,7 +118,7 @@ impl Archive {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next piece; none as long as more has to come.
+    /// The next event. None: more input is needed.
     pub(super) fn take(&mut self) -> Result<Option<Piece>, ProtocolError> {
         loop {
             match &mut self.state {
@@ -147,7 +144,7 @@ impl Archive {
                     self.state = State::Header;
                 }
                 State::Map { left, looked, lines } => {
-                    // It may be long and come in many pieces, and is read when it is there.
+                    // The map may be long and arrive in many pieces. Parse it only when it is complete.
                     let new = self.buffer[*looked..].iter().filter(|byte| **byte == b'\n');
                     *lines += new.count() as u64;
                     *looked = self.buffer.len();
@@ -183,7 +180,7 @@ impl Archive {
         }
     }
 
-    /// Takes a header. Gives the member that begins with it, unless it only tells more of the next one.
+    /// Parses a header. Returns its member, or None for an extended header or the end.
     fn header(&mut self, header: &[u8]) -> Result<Option<Member>, ProtocolError> {
         if header.iter().all(|byte| *byte == 0) {
             self.state = State::End;
@@ -276,7 +273,7 @@ impl Contents {
         }
     }
 
-    /// The data that are there, in one piece.
+    /// Takes the buffered data of the current extent.
     fn take(&mut self, buffer: &mut BytesMut) -> Option<Piece> {
         while self.parts.last().is_some_and(|(_, length)| *length == 0) {
             self.parts.pop();
@@ -297,7 +294,7 @@ impl Contents {
     }
 }
 
-/// A text that ends with its field, or with a NUL.
+/// A string that ends at a NUL or at the end of its field.
 fn text(field: &[u8]) -> Vec<u8> {
     field.split(|byte| *byte == 0).next().unwrap_or_default().to_vec()
 }
@@ -315,7 +312,7 @@ fn decimal(bytes: &[u8]) -> Result<u64, ProtocolError> {
     text.and_then(|text| text.parse().ok()).ok_or(WRONG)
 }
 
-/// A number of a header: octal digits. GNU's tar writes larger ones with their first bit set.
+/// Parses an octal header field. GNU tar writes larger numbers in binary, with the first bit set.
 fn number(field: &[u8]) -> Result<u64, ProtocolError> {
     if field[0] & 0x80 != 0 {
         let bytes = field.last_chunk::<8>().ok_or(WRONG)?;
@@ -330,7 +327,7 @@ fn number(field: &[u8]) -> Result<u64, ProtocolError> {
 
 fn check_sum(header: &[u8]) -> Result<(), ProtocolError> {
     let summed = header.iter().enumerate();
-    // The sum itself counts as spaces.
+    // The checksum field counts as spaces.
     let summed = summed.map(|(at, byte)| u64::from(if (148..156).contains(&at) { b' ' } else { *byte }));
     match summed.sum::<u64>() == number(&header[148..156])? {
         true => Ok(()),
@@ -354,7 +351,7 @@ fn records(mut bytes: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, ProtocolError
     Ok(records)
 }
 
-/// `-1.5`: one and a half seconds before 1970. Gives the whole second before that, and nanoseconds behind it.
+/// Parses a pax time, where `-1.5` is 1.5 seconds before 1970. Returns seconds rounded down, and nanoseconds.
 fn time_of(bytes: &[u8]) -> Option<(i64, u32)> {
     let text = std::str::from_utf8(bytes).ok()?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -367,7 +364,7 @@ fn time_of(bytes: &[u8]) -> Option<(i64, u32)> {
     }
 }
 
-/// How many lines the map of a sparse file has. The first one tells it, and may not be there yet.
+/// The number of lines in a sparse map. None: the first line, which gives the count, is incomplete.
 fn lines_of(map: &[u8]) -> Result<Option<u64>, ProtocolError> {
     match map.iter().take(21).position(|byte| *byte == b'\n') {
         Some(length) => Ok(Some(decimal(&map[..length])?.saturating_mul(2).saturating_add(1))),
@@ -376,8 +373,8 @@ fn lines_of(map: &[u8]) -> Result<Option<u64>, ProtocolError> {
     }
 }
 
-/// The map of a sparse file: numbers in lines, first how many parts follow, then the offset and the length of each. Gives the parts, and what the map takes with what
-/// fills it up. None as long as more has to come.
+/// Parses a sparse map: one number per line, first the count of extents, then each offset and length.
+/// Returns the extents and the map's padded length. None: more input is needed.
 fn map_of(bytes: &[u8]) -> Result<Option<(Parts, usize)>, ProtocolError> {
     let mut at = 0;
     let mut next = || -> Result<Option<u64>, ProtocolError> {
@@ -414,7 +411,7 @@ fn attributes(more: &BTreeMap<Vec<u8>, Vec<u8>>) -> Attributes {
         let Some(name) = key.strip_prefix(b"SCHILY.xattr.") else {
             continue;
         };
-        // Windows allows names that are no text.
+        // Windows allows names that are not valid Unicode.
         let name = String::from_utf8_lossy(name).replace("%3D", "=").replace("%25", "%");
         found.push((name.into_bytes(), value.clone()));
     }
@@ -451,7 +448,7 @@ pub(super) mod tests {
         bytes
     }
 
-    /// A member that is described by these records, too.
+    /// A member with `records` in an extended header.
     pub(in super::super) fn member(name: &str, kind: u8, records: &[(&str, &[u8])], contents: &[u8]) -> Vec<u8> {
         let mut more = Vec::new();
         for (key, value) in records {
@@ -475,10 +472,9 @@ pub(super) mod tests {
         archive
     }
 
-    /// The end of an archive.
     pub(in super::super) const END: [u8; 2 * BLOCK] = [0; 2 * BLOCK];
 
-    /// Offsets and what lies there.
+    /// Offsets and their data.
     type Stretches = Vec<(u64, Vec<u8>)>;
 
     pub(super) fn read(bytes: &[u8], at_once: usize) -> Result<Vec<(Member, Stretches)>, ProtocolError> {

@@ -1,4 +1,4 @@
-//! Takes the archive away from around a single file.
+//! Extracts the contents of a single file from its archive.
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
@@ -7,24 +7,23 @@ use super::archive::{Archive, Kind, Piece};
 use super::wire::ProtocolError;
 use super::{Archived, FilesError, GuestPath};
 
-/// What stands for the holes of a sparse file.
+/// Fills the holes of a sparse file.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// A file as it comes in.
 struct Coming {
     path: GuestPath,
     pieces: Archived,
     archive: Archive,
-    /// How much of the file is handed on.
+    /// Bytes of the file passed on so far.
     at: u64,
-    /// Its whole length, as soon as that is known.
+    /// The apparent size, once the header has arrived.
     size: Option<u64>,
-    /// Data that have come, and where they belong.
+    /// Pending data, with their offset.
     data: Option<(u64, Bytes)>,
     is_over: bool,
 }
 
-/// The contents of the file that an archive of `path` has.
+/// Streams the contents of the file in an archive of `path`.
 pub(super) fn contents(path: GuestPath, pieces: Archived) -> Archived {
     let coming = Coming {
         path,
@@ -55,7 +54,7 @@ async fn next(mut file: Coming) -> Result<Option<(Bytes, Coming)>, FilesError> {
             return Ok(Some((data, file)));
         }
         if file.is_over {
-            // What could not be read is told at the end.
+            // Drain the stream: read errors are reported at its end.
             match file.pieces.next().await.transpose()? {
                 Some(_) => continue,
                 None => return Ok(None),

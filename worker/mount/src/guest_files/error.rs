@@ -1,4 +1,4 @@
-//! Why files of a point cannot be had.
+//! Errors of file-level restore.
 
 use std::io;
 
@@ -9,94 +9,72 @@ use super::wire::ProtocolError;
 use crate::error::WorkerError;
 use crate::qemu::QemuError;
 
-/// Why files of a point cannot be had.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    /// The package with the image is missing.
     #[error("files of recovery points are read by an image that is not installed")]
     NoImage,
-    /// QEMU, which runs the image.
     #[error(transparent)]
     Qemu(#[from] QemuError),
-    /// The image did not begin, or ended.
+    /// The image did not boot, or has exited.
     #[error("the image that reads the files has ended{}", said(.0))]
     Ended(String),
-    /// The image takes too long.
     #[error("the image that reads the files does not answer")]
     Silent,
-    /// The image says something that cannot be.
     #[error(transparent)]
     ProtocolError(#[from] ProtocolError),
-    /// It has more disks than the image takes.
     #[error("the point has {0} disks, and files can be read of {most} at most", most = super::DISKS_MAX)]
     Disks(usize),
-    /// No disk or volume has that name.
     #[error("the point has no disk or volume {0}")]
     Volume(String),
-    /// The path is none.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// There is no such file.
     #[error("there is no {0} at this point")]
     Missing(GuestPath),
-    /// Only files have contents.
     #[error("{0} is no file")]
     NoFile(GuestPath),
-    /// Links lead in a circle.
     #[error("the links on the way to {0} lead in a circle")]
     Circle(GuestPath),
-    /// Some of what was asked for could not be read.
     #[error("some files could not be read: {0}")]
     Incomplete(String),
-    /// Their contents are in a cloud, or in a form of Windows that the image does not know.
+    /// The contents are in a cloud, or in a Windows format that the image does not know.
     #[error("only Windows can read {0}")]
     OnlyWindows(String),
-    /// Something is there already.
     #[error("{0} exists")]
     Exists(String),
-    /// The archive has a path that leads out of its folder.
     #[error("the archive has a file outside of its folder: {0}")]
     Outside(String),
-    /// They do not fit here.
     #[error("{folder} has too little space: the files take {need} bytes, but only {free} are free")]
     Full {
-        /// Where they were to be written.
         folder: String,
-        /// What they take where they are, bytes.
+        /// Bytes allocated in the guest's file system.
         need: u64,
-        /// What is free, bytes.
         free: u64,
     },
-    /// A file cannot be written here.
     #[error("could not write {path}")]
     Write {
-        /// Which, escaped.
+        /// Escaped for display.
         path: String,
-        /// What the system said.
         source: io::Error,
     },
-    /// Something of this host that the image needs.
+    /// An I/O error of this host while it runs the image.
     #[error("could not prepare to read files")]
     Host(#[from] io::Error),
-    /// The job that opens the point has not begun there, or is over.
+    /// The job that opens the point has not started on this worker, or has ended.
     #[error("the worker does not have the point open")]
     NotOpen,
-    /// No worker answers there.
     #[error("the worker that has the files does not answer: {0}")]
     Unreachable(String),
-    /// The worker that has the point said this.
+    /// An error from the worker that has the point open.
     #[error("{message}")]
     Worker {
-        /// What helps.
         kind: Kind,
-        /// In words.
         message: String,
-        /// What a person can do; mostly empty.
+        /// Usually empty.
         hint: String,
     },
 }
 
-/// The last words of the image, behind a colon.
+/// The image's last console line, after a colon.
 fn said(words: &str) -> String {
     match words.is_empty() {
         true => String::new(),
@@ -111,7 +89,6 @@ impl From<FilesError> for WorkerError {
 }
 
 impl FilesError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::NoImage | Self::Missing(_) | Self::Volume(_) => Kind::Missing,
@@ -131,7 +108,7 @@ impl FilesError {
         }
     }
 
-    /// Whether it is about this host, and neither about the point nor about whoever hands its files over.
+    /// Whether the cause is on this host, rather than in the point or in the worker that serves its files.
     pub fn is_of_machine(&self) -> bool {
         matches!(
             self,
@@ -145,7 +122,6 @@ impl FilesError {
         )
     }
 
-    /// What a person can do.
     pub fn hint(&self) -> Option<&str> {
         match self {
             Self::NoImage => Some("install the package tresor-files-image; `make files-image` builds it"),

@@ -1,4 +1,4 @@
-//! All readers of what a guest says, behind one function for fuzz targets.
+//! One entry point for fuzzing all parsers of guest data.
 
 use tresor_vocabulary::escaped::escaped;
 
@@ -9,8 +9,7 @@ use super::path::GuestPath;
 use super::registry;
 use super::wire::{Device, Listing, Piece, Reply, devices};
 
-/// Reads bytes as one of the things that an image says. The first byte chooses: an answer, files, devices, an archive, a registry, a list of mounts. Nothing of it may
-/// end this program.
+/// Parses bytes as image output, and must never panic. The first byte selects: an answer, a listing, devices, an archive, a registry, an `fstab`.
 pub fn read_foreign(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else {
         return;

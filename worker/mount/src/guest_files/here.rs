@@ -1,4 +1,4 @@
-//! Opens points in this process, for callers that else would speak to a worker elsewhere.
+//! Opens points in this process, for callers that would otherwise call a remote worker.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use super::service::FilesService;
 use crate::blocking::lock;
 use crate::port::detached::TicketSecret;
 
-/// How long a ticket counts, milliseconds.
+/// Lifetime of a ticket.
 const HOUR_MS: u64 = 60 * 60 * 1000;
 
 /// The points that this process has opened.
@@ -53,12 +53,11 @@ impl FilesHere {
         }
     }
 
-    /// Where the calls go.
     pub fn channel(&self) -> Channel {
         self.door.user(rustix::process::geteuid().as_raw())
     }
 
-    /// What a call shows for a point that is open.
+    /// A ticket for a point that is open.
     pub fn access(&self, point: PointId) -> Option<v1::FilesAccess> {
         let seats = lock(&self.seats);
         let (job, seat) = seats.get(&point)?;
@@ -79,7 +78,7 @@ impl FilesHere {
         }
     }
 
-    /// Opens a point. Its image starts with the first call.
+    /// Opens a point. Its image boots on the first call.
     pub fn open(&self, reader: Arc<VaultReader>, point: Manifest, image: Image) -> v1::FilesAccess {
         let id = point.point;
         let job = JobId(self.opened.fetch_add(1, Ordering::Relaxed));
@@ -95,7 +94,7 @@ impl FilesHere {
         self.ticket(job)
     }
 
-    /// Closes what nobody has read for some minutes.
+    /// Closes the points that were idle for `IDLE_MAX`.
     pub fn tidy(&self) {
         lock(&self.seats).retain(|_, (_, seat)| seat.reading().idle() < IDLE_MAX);
     }

@@ -1,4 +1,4 @@
-//! Finds the image that reads file systems. It comes in a package of its own.
+//! Finds the boot image that reads guest file systems. It ships in a separate package.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,22 +7,19 @@ use super::error::FilesError;
 use super::vm::PROGRAM;
 use crate::qemu::{QemuError, tool};
 
-/// Where the package puts it.
+/// Where the package installs the image.
 const FOLDER: &str = "/usr/lib/tresor/files-image";
-/// Names another folder, such as one that `make files-image` has filled.
+/// Overrides the directory, for example with the output of `make files-image`.
 const VARIABLE: &str = "TRESOR_FILES_IMAGE";
 
-/// The image: a kernel, and what runs on it.
+/// A kernel and its initrd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {
     pub(super) kernel: PathBuf,
     pub(super) tools: PathBuf,
 }
 
-/// Finds the image on this host, and QEMU, which runs it. Whoever wants to restore files one day can ask today.
-///
-/// # Errors
-/// [`FilesError::NoImage`], or [`FilesError::Qemu`].
+/// Finds the image and QEMU on this host. This also serves as a check long before a file-level restore is needed.
 pub fn image() -> Result<Image, FilesError> {
     let folder = std::env::var_os(VARIABLE).map_or_else(|| PathBuf::from(FOLDER), PathBuf::from);
     let image = Image::in_folder(&folder).ok_or(FilesError::NoImage)?;
@@ -31,7 +28,7 @@ pub fn image() -> Result<Image, FilesError> {
 }
 
 impl Image {
-    /// The image in a folder; none if a part of it is missing.
+    /// The image in a directory. None if one of its files is missing.
     pub fn in_folder(folder: &Path) -> Option<Self> {
         let image = Self {
             kernel: folder.join("vmlinuz"),
@@ -40,7 +37,7 @@ impl Image {
         (image.kernel.is_file() && image.tools.is_file()).then_some(image)
     }
 
-    /// Copies it into a folder, for somebody who may not read everything here.
+    /// Copies the image into a directory, for a user who may be unable to read the original.
     pub(super) fn copied(&self, folder: &Path) -> io::Result<Self> {
         let copy = Self {
             kernel: folder.join("vmlinuz"),

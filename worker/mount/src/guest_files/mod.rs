@@ -1,13 +1,14 @@
-//! Reads single files of a recovery point.
+//! File-level restore: reads single files of a recovery point.
 //!
-//! No file system of a backup is read by this program, or by the kernel of this host: it may have been made to harm whoever mounts it. An image does that, in a machine of
-//! its own (`vm`), which lives for one point and is never used again. `files-image` has what runs there.
+//! Neither this program nor the host's kernel parses a backup's file system, because it may be malicious.
+//! A boot image (built from `files-image`) does that in a helper VM (`vm`), which serves one point and is never reused.
 //!
 //! ```text
 //! served::disks ─► nbd::server ─► vm (QEMU: kernel, mount, tar, find) ─► port ─► wire, archive ─► unpack
 //! ```
-//! Journals are replayed, since the disks of a backup are those of a machine that lost its power. `mounts` puts the file systems where the machine has them, and `path`
-//! follows its links. What comes out of the image is foreign. `wire`, `archive` and `registry` parse it with bounds, and `unpack` writes beneath one folder only.
+//! Journals are replayed, since the disks of a backup look like those after a power loss. `mounts` places file systems at the guest's mount points.
+//! `path` follows links. The image's output is untrusted: `wire`, `archive` and `registry` parse it with bounds.
+//! `unpack` writes beneath one directory only.
 
 mod archive;
 mod contents;
@@ -58,93 +59,84 @@ use wire::{Device, Found, Listing, TEXT_MAX, devices};
 use crate::nbd::server::Exported;
 use crate::served;
 
-/// Disks of a point that the image takes.
+/// Most disks that the image accepts.
 pub const DISKS_MAX: usize = 24;
-/// The machine as it mounts its file systems, in the image.
+/// Where the image has the guest's file systems, arranged as the guest mounts them.
 const MACHINE: &str = "/m";
-/// Each file system by its name, in the image.
+/// Where the image has each file system under its own name.
 const VOLUMES: &str = "/d";
-/// Longest registry that is read for drive letters.
+/// Largest registry hive that is read for drive letters.
 const HIVE_MAX: usize = 128 << 20;
 
 /// A file of a point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Where it is.
     pub path: GuestPath,
-    /// What it is.
     pub kind: FileKind,
-    /// Its permissions, with the bits for setuid, setgid and sticky.
+    /// Permissions, including the setuid, setgid and sticky bits.
     pub mode: u32,
-    /// The number of its owner.
     pub owner: u32,
-    /// The number of its group.
     pub group: u32,
-    /// How many names it has.
+    /// Hard link count.
     pub links: u64,
-    /// Its length, bytes.
     pub size: u64,
-    /// What it takes on its disk, bytes.
+    /// Bytes allocated on disk.
     pub allocated: u64,
-    /// When it was changed last, seconds since 1970 and nanoseconds behind that.
+    /// Unix time in seconds, and nanoseconds.
     pub modified: (i64, u32),
-    /// Where a link leads.
+    /// The target of a symbolic link.
     pub target: Vec<u8>,
 }
 
-/// A file system of a point, or something that could be one.
+/// A file system of a point, or a device that may hold one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Volume {
     /// The disk, with the number of its partition; or the name of a volume or array.
     pub name: String,
     /// `ext4`, `crypto_LUKS`.
     pub format: String,
-    /// As people have called it.
     pub label: String,
-    /// Where the machine mounts it.
+    /// The guest's mount points.
     pub mounted: Vec<GuestPath>,
-    /// A passphrase opens it.
+    /// The volume needs a passphrase.
     pub is_locked: bool,
-    /// Why nothing can be read there.
+    /// Why the volume cannot be read.
     pub problem: Option<String>,
 }
 
-/// Where paths begin.
+/// The root from which paths are resolved.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Tree {
-    /// As the machine has them.
+    /// The guest's own root, with its mounts.
     #[default]
     Machine,
-    /// On a disk, with the number of the partition first if it has any; or on a volume.
+    /// A volume or a disk. On a partitioned disk, paths begin with the partition number.
     Volume(String),
 }
 
 /// Passphrases of encrypted disks.
 pub type Passphrases = Vec<Zeroizing<Vec<u8>>>;
 
-/// A point whose files can be read. Clones share it, and the last one ends the image.
+/// A point whose files can be read. Clones share the image, which stops when the last one is dropped.
 #[derive(Clone)]
 pub struct OpenPoint {
     ports: Arc<Ports>,
     volumes: Arc<Vec<Volume>>,
-    /// File systems of Windows: their folders in the image, and where the machine has them if it does.
+    /// Windows file systems: their directories in the image, and their paths in the guest, if any.
     drives: Arc<Vec<(String, Option<GuestPath>)>>,
-    /// What the tools complained about when they looked for volumes.
+    /// Warnings from the scan for volumes.
     complaint: Option<String>,
-    /// The folder of the only file system, where the disks have no system.
+    /// The directory of the only file system, if the disks have no operating system.
     only: Option<GuestPath>,
 }
 
-/// Files as they are found.
+/// A stream of directory entries, in batches.
 pub type Entries = BoxStream<'static, Result<Vec<Entry>, FilesError>>;
-/// An archive as it is made.
+/// A stream of archive bytes.
 pub type Archived = BoxStream<'static, Result<Bytes, FilesError>>;
 
 impl OpenPoint {
-    /// Starts the image with all disks of a point, and finds their file systems.
-    ///
-    /// # Errors
-    /// When the image is missing or does not run, and those of the store.
+    /// Boots the image with all disks of a point, and finds their file systems.
     pub async fn open(
         reader: &VaultReader,
         point: &Manifest,
@@ -156,10 +148,7 @@ impl OpenPoint {
         Self::of_disks(names, disks, image, passphrases).await
     }
 
-    /// The same with any disks.
-    ///
-    /// # Errors
-    /// As for [`Self::open`].
+    /// Like [`Self::open`], for arbitrary disks.
     pub async fn of_disks(
         names: Vec<String>,
         disks: Vec<Arc<dyn Exported>>,
@@ -216,14 +205,14 @@ impl OpenPoint {
         Ok(opened)
     }
 
-    /// Puts the file systems where the machine has them, and each below its own name. Also gives what a person has to know of that.
+    /// Mounts each file system at the guest's mount point, and under its own name. Also returns warnings for the user.
     async fn mount(&mut self, devices: &[Device], names: &[String]) -> Result<(Vec<Place>, Vec<String>), FilesError> {
         for device in devices {
             if let Some(folder) = &device.folder {
                 let name = name_of(devices, device, names);
                 let at = format!("{VOLUMES}/{name}");
                 match self.ports.done(Question::new("bind").with(folder).with(at)).await {
-                    // Another file system is where its folder would be. The paths of the machine may lead to it still.
+                    // Another file system occupies this directory. The guest's paths may still reach this one.
                     Err(FilesError::Incomplete(why)) => {
                         tracing::warn!(name, why, "a file system is not shown under its own name");
                     }
@@ -252,7 +241,7 @@ impl OpenPoint {
                     }
                 }
             }
-            // No system is on these disks, or one that we do not know.
+            // These disks have no operating system that we know.
             None => {
                 let named = devices.iter().enumerate().filter_map(|(number, device)| {
                     let name = name_of(devices, device, names);
@@ -283,7 +272,7 @@ impl OpenPoint {
             let bound = async {
                 self.bind(&self.resolve(&Tree::Machine, &from, true).await?, &at)
                     .await?;
-                // It hides the file systems that the machine mounts within it.
+                // The bind mount hides the file systems mounted below it, so mount them again.
                 let hidden: Vec<&Place> = places
                     .iter()
                     .filter(|place| place.at.parts().starts_with(at.parts()) && place.at != at)
@@ -304,7 +293,7 @@ impl OpenPoint {
         Ok((places, complaints))
     }
 
-    /// Shows a folder of the image at a path of the machine. The way there may lead through links of what is mounted already.
+    /// Bind-mounts a directory of the image at a guest path. The path may go through links in file systems that are already mounted.
     async fn bind(&self, folder: &[u8], at: &GuestPath) -> Result<(), FilesError> {
         let at = match self.resolve(&Tree::Machine, at, true).await {
             Err(FilesError::Missing(_)) => within(MACHINE, at),
@@ -316,13 +305,13 @@ impl OpenPoint {
             .map(drop)
     }
 
-    /// The file that tells what a system mounts.
+    /// Reads a system's `fstab` or registry hive.
     async fn mounts_of(&self, system: &System) -> Result<Vec<u8>, FilesError> {
         let question = Question::new("read").with(HIVE_MAX.to_string()).with(&system.file);
         Ok(self.ports.text(question, HIVE_MAX).await?.0)
     }
 
-    /// The systems on these disks, and why another one may be missing. The machine most likely runs the first.
+    /// The operating systems on these disks, the most likely first, and why another one may be missing.
     async fn systems(&self, devices: &[Device]) -> Result<(Vec<System>, Option<String>), FilesError> {
         let mut systems = candidates(devices);
         if systems.is_empty() {
@@ -331,7 +320,7 @@ impl OpenPoint {
         let question = systems
             .iter()
             .fold(Question::new("stat"), |question, system| question.with(&system.file));
-        // Most of them are missing, which is no error here.
+        // Most candidates do not exist, which is no error here.
         let (found, end) = self.ports.text(question, TEXT_MAX).await?;
         let found = Listing::default().feed(&found)?;
         systems.retain(|system| {
@@ -341,22 +330,21 @@ impl OpenPoint {
         Ok((systems, unreadable(&end)))
     }
 
-    /// Whether the image has gone, so that nothing of the point can be read any more.
+    /// Whether the image has stopped, so that the point can no longer be read.
     async fn has_ended(&self) -> bool {
         self.ports.has_ended().await
     }
 
-    /// All that was found on the disks.
     pub fn volumes(&self) -> &[Volume] {
         &self.volumes
     }
 
-    /// What may be missing because of the disks that the point has, such as a part of a volume group.
+    /// A warning about what the point's disks may lack, such as a part of a volume group.
     pub fn complaint(&self) -> Option<&str> {
         self.complaint.as_deref()
     }
 
-    /// The folder of the image where a path begins, and what is left of the path. Links lead within that folder.
+    /// Splits a path into its base directory in the image and the rest. Links resolve within that directory.
     fn begin(&self, tree: &Tree, path: &GuestPath) -> Result<(String, GuestPath), FilesError> {
         let Tree::Volume(name) = tree else {
             // A path need not begin with the name of the only file system.
@@ -371,7 +359,7 @@ impl OpenPoint {
         if is_volume(name) {
             return Ok((format!("{VOLUMES}/{name}"), path.clone()));
         }
-        // A disk with partitions: the first name is the number of one.
+        // On a partitioned disk, the first component is the partition number.
         if let Some((first, rest)) = path.split_first() {
             let name = format!("{name}/{}", String::from_utf8_lossy(first));
             if is_volume(&name) {
@@ -390,7 +378,7 @@ impl OpenPoint {
         }
     }
 
-    /// Finds a path in the image, through the links of the machine. `to_end`: also through the last one.
+    /// Resolves a guest path to a path in the image, following links. `to_end`: also follow a link in the last component.
     async fn resolve(&self, tree: &Tree, path: &GuestPath, to_end: bool) -> Result<Vec<u8>, FilesError> {
         let (base, rest) = self.begin(tree, path)?;
         let mut way = Way::new(rest, to_end);
@@ -425,7 +413,7 @@ impl OpenPoint {
                 Step::Circle => return Err(FilesError::Circle(path.clone())),
                 Step::ForWindows(path) => return Err(FilesError::OnlyWindows(path.to_string())),
                 Step::Missing { folder, name } => {
-                    // What cannot be read may be there.
+                    // An unreadable file may still exist.
                     if let Some(why) = unreadable(&end) {
                         return Err(FilesError::Incomplete(why));
                     }
@@ -437,7 +425,7 @@ impl OpenPoint {
         }
     }
 
-    /// The only name of a folder that differs from this one in upper and lower case alone. Windows does not tell them apart, and people type either.
+    /// The only name in `folder` that differs from `name` just in case. Windows ignores case, and users type either form.
     async fn other_spelling(&self, folder: &[u8], name: &[u8]) -> Result<Option<Vec<u8>>, FilesError> {
         let mut answer = self.ports.ask(Question::new("list").with(folder)).await?;
         let (mut listing, mut others) = (Listing::default(), Vec::new());
@@ -453,10 +441,7 @@ impl OpenPoint {
         Ok(others.pop().filter(|_| others.is_empty()))
     }
 
-    /// What is at a path: the file itself, or all that is in the folder. In no order, some at a time.
-    ///
-    /// # Errors
-    /// When nothing is there. Later errors come in the stream, after what could be read.
+    /// Lists a file or a directory's entries, unordered. Fails if the path is missing. Later errors come in the stream, after the readable entries.
     pub async fn list(&self, tree: &Tree, path: &GuestPath) -> Result<Entries, FilesError> {
         let place = self.resolve(tree, path, true).await?;
         let (text, _) = self.ports.text(Question::new("stat").with(&place), TEXT_MAX).await?;
@@ -471,10 +456,7 @@ impl OpenPoint {
         self.entries(Question::new(verb).with(&place), to_entry).await
     }
 
-    /// Everything whose name matches a pattern, where `*` and `?` stand for other letters. Each comes as soon as it is found.
-    ///
-    /// # Errors
-    /// As for [`Self::list`].
+    /// Streams all files whose names match a pattern with the wildcards `*` and `?`, as they are found. Errors are as for [`Self::list`].
     pub async fn find(&self, pattern: &[u8]) -> Result<Entries, FilesError> {
         let to_entry = |found: Found| {
             let path = found.path.strip_prefix(MACHINE.as_bytes()).unwrap_or(&found.path);
@@ -498,10 +480,7 @@ impl OpenPoint {
         Ok(stream::try_unfold(Some(coming), next_entries).boxed())
     }
 
-    /// What a file, or a folder with all that is in it, takes on its disk, bytes.
-    ///
-    /// # Errors
-    /// When nothing is there.
+    /// The bytes allocated to a file or a directory tree.
     pub async fn room(&self, tree: &Tree, path: &GuestPath) -> Result<u64, FilesError> {
         let place = self.resolve(tree, path, false).await?;
         let (text, _) = self.ports.text(Question::new("room").with(place), TEXT_MAX).await?;
@@ -512,25 +491,21 @@ impl OpenPoint {
         Ok(kib.saturating_mul(1 << 10))
     }
 
-    /// An archive of a file, or of a folder with all that is in it: tar, in the format of POSIX. Its paths begin with the file's own name.
+    /// A POSIX tar archive of a file or a directory tree. Its paths begin with the file's own name.
     ///
-    /// # Errors
-    /// When nothing is there. The last item of the stream is an error if some files could not be opened, or only Windows can read them: the archive has all others.
-    /// ◆ Where the contents of a file cannot be read, the archive ends before that file: nobody gets zeros in their place.
+    /// The stream ends with an error if some files could not be opened, or only Windows can read them. The archive has all other files.
+    /// ◆ If a file's contents cannot be read, the archive ends before that file, so that nobody gets zeros in their place.
     pub async fn archive(&self, tree: &Tree, path: &GuestPath) -> Result<Archived, FilesError> {
         self.archive_telling(tree, path, Telling::Error).await
     }
 
-    /// The same, where the caller chooses how it learns of missing files.
+    /// Like `archive`, but the caller chooses how missing files are reported.
     async fn archive_telling(&self, tree: &Tree, path: &GuestPath, telling: Telling) -> Result<Archived, FilesError> {
         let place = self.resolve(tree, path, false).await?;
         Ok(sieved(self.packed(&place, path).await?, telling))
     }
 
-    /// The contents of a file, or of that to which a link leads.
-    ///
-    /// # Errors
-    /// As for [`Self::archive`]. What is no file gives an error in the stream.
+    /// The contents of a file, following links. Errors are as for [`Self::archive`]. Anything but a regular file gives an error in the stream.
     pub async fn contents(&self, tree: &Tree, path: &GuestPath) -> Result<Archived, FilesError> {
         let place = self.resolve(tree, path, true).await?;
         Ok(contents::contents(path.clone(), self.packed(&place, path).await?))
@@ -538,7 +513,7 @@ impl OpenPoint {
 
     async fn packed(&self, place: &[u8], path: &GuestPath) -> Result<Archived, FilesError> {
         let at = place.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
-        // A whole tree has no name of its own.
+        // The root has no name of its own.
         let (folder, name) = match path.name().is_empty() {
             true => (place, &b"."[..]),
             false => (&place[..at], &place[at + 1..]),
@@ -548,14 +523,14 @@ impl OpenPoint {
     }
 }
 
-/// Files that the image still looks for.
+/// The state of a streamed listing.
 struct Coming<F> {
     answer: Answer,
     listing: Listing,
     to_entry: F,
 }
 
-/// What a stream gives next, and how it goes on.
+/// A stream's next item and state.
 type Next<T, State> = Result<Option<(T, Option<State>)>, FilesError>;
 
 async fn next_entries<F: Fn(Found) -> Entry>(coming: Option<Coming<F>>) -> Next<Vec<Entry>, Coming<F>> {
@@ -588,7 +563,7 @@ fn ended<T, State>(answer: Answer) -> Next<T, State> {
     }
 }
 
-/// A path of a tree, in the image.
+/// The path in the image of `path` below `base`.
 fn within(base: &str, path: &GuestPath) -> Vec<u8> {
     match path.parts().is_empty() {
         true => base.as_bytes().to_vec(),

@@ -1,4 +1,4 @@
-//! Listens to QEMU, which says when the machine stands still. Nobody lets it go on then, so whoever waits for its files would wait in vain.
+//! Watches QEMU's monitor for a paused VM. Nothing resumes that VM, so its readers would otherwise wait in vain.
 
 use serde_json::{Value, json};
 use tokio::io::BufReader;
@@ -6,20 +6,20 @@ use tokio::net::UnixStream;
 
 use crate::detached::lines;
 
-/// Why a machine stands still.
+/// Why QEMU paused the VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Halt {
-    /// There is no room for what it writes to its disks.
+    /// The host has no space for the VM's disk writes.
     Full,
-    /// KVM cannot run its code on. Some hosts that are virtual machines have such a KVM.
+    /// KVM cannot continue to run the VM. This happens with some nested virtualization.
     GaveUp,
 }
 
-/// Waits until QEMU has stopped the machine. None: QEMU has gone.
+/// Waits until QEMU pauses the VM. None: QEMU has exited.
 pub(super) async fn halted(monitor: UnixStream) -> Option<Halt> {
     let (reader, mut writer) = monitor.into_split();
     let mut reader = BufReader::new(reader);
-    // Before this it tells nothing.
+    // QEMU sends no events before this command.
     let begin = json!({ "execute": "qmp_capabilities" });
     lines::write(&mut writer, &begin).await.ok()?;
     let mut halt = Halt::GaveUp;
@@ -27,7 +27,7 @@ pub(super) async fn halted(monitor: UnixStream) -> Option<Halt> {
         let said = lines::read::<Value>(&mut reader).await.ok()??;
         match said["event"].as_str() {
             Some("STOP") => return Some(halt),
-            // It comes first, also where the machine hears of the error and goes on.
+            // This event precedes `STOP`. QEMU also sends it when the guest gets the error and continues.
             Some("BLOCK_IO_ERROR") if said["data"]["action"] == "stop" => halt = Halt::Full,
             _ => {}
         }

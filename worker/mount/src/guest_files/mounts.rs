@@ -1,4 +1,4 @@
-//! Decides where the machine mounts each file system, by its `fstab` or its drive letters. Pure.
+//! Finds the guest's mount point for each file system, from its `fstab` or its drive letters. Pure.
 
 use std::collections::BTreeSet;
 use std::iter;
@@ -11,25 +11,22 @@ use super::wire::Device;
 
 /// Subvolumes of btrfs that systems use as their roots.
 const ROOTS: [&str; 5] = ["", "@", "root", "@rootfs", "nixos/current-system"];
-/// The root of a new system that makes snapshots of itself. Later the file system says which snapshot is in use, but an older image does not pass that on.
+/// The root of a fresh system that snapshots itself. Later the file system names the snapshot in use, but an older image does not report that.
 const FIRST_SNAPSHOT: &str = "@/.snapshots/1/snapshot";
-/// Where Linux says what it mounts.
 const FSTAB: &str = "/etc/fstab";
-/// Where Windows keeps its drive letters.
 const HIVE: &str = "/Windows/System32/config/SYSTEM";
-/// Further systems that are named.
+/// Most systems or mounts that a warning names.
 const NAMED_MAX: usize = 5;
-/// Volumes, arrays and locked devices that lie above each other.
+/// Deepest stack of volumes, arrays and encrypted devices.
 const LAYERS_MAX: usize = 8;
 
-/// A system that may be on a device.
+/// An operating system that may be on a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct System {
-    /// The number of the device.
     pub(super) device: usize,
-    /// The folder of the image that is its root.
+    /// Its root directory in the image.
     pub(super) root: String,
-    /// The file that tells what it mounts.
+    /// Its `fstab` or registry hive.
     pub(super) file: String,
 }
 
@@ -39,12 +36,10 @@ impl System {
     }
 }
 
-/// A folder of the image, and where the machine has it.
+/// A directory of the image, and its mount point in the guest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place {
-    /// The device that it is on, by its number.
     pub(super) device: usize,
-    /// The folder in the image.
     pub(super) folder: Vec<u8>,
     pub(super) at: GuestPath,
 }
@@ -57,20 +52,20 @@ fn within(folder: &str, subvolume: &str) -> String {
     }
 }
 
-/// The first disk that a device is on. An older image does not say it of volumes and arrays.
+/// The first disk that a device is on. An older image does not report this for volumes and arrays.
 fn first_disk(devices: &[Device], device: &Device) -> usize {
     let below = |device: &&Device| devices.iter().find(|other| other.name == device.below);
     let mut layers = iter::successors(Some(device), below).take(LAYERS_MAX);
     layers.find_map(|device| device.disk).unwrap_or(0)
 }
 
-/// Where systems may be, the most likely place first: machines start from their first disk, and of btrfs they get the default subvolume unless they ask for another.
+/// Possible system roots, the most likely first. Guests boot from their first disk, and use the default btrfs subvolume unless they name another.
 pub(super) fn candidates(devices: &[Device]) -> Vec<System> {
     let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
     for (number, device) in devices.iter().enumerate() {
         let Some(folder) = &device.folder else { continue };
         let is_btrfs = device.format == "btrfs";
-        // One file system on several disks.
+        // Count a file system that spans several disks once.
         if is_btrfs && !device.uuid.is_empty() && !seen.insert(&device.uuid) {
             continue;
         }
@@ -96,7 +91,7 @@ pub(super) fn candidates(devices: &[Device]) -> Vec<System> {
     found
 }
 
-/// The system that the `fstab` of the first one names as its root: another subvolume of the same file system. Such a machine does not use the default one.
+/// The system that the first system's `fstab` names as root, if that is another subvolume of the same file system. That guest ignores the default.
 pub(super) fn named_root<'a>(devices: &[Device], systems: &'a [System], fstab: &[u8]) -> Option<&'a System> {
     let first = systems.first().filter(|system| !system.is_windows())?;
     let device = &devices[first.device];
@@ -108,7 +103,7 @@ pub(super) fn named_root<'a>(devices: &[Device], systems: &'a [System], fstab: &
         .find(|system| system.device == first.device && system.root == root && *system != first)
 }
 
-/// What a person has to know if there is more than one system. `disks`: the names of the point's disks.
+/// A warning if there is more than one system. `disks` are the names of the point's disks.
 pub(super) fn several((devices, disks): (&[Device], &[String]), systems: &[System], chosen: &System) -> Option<String> {
     let place = |system: &System| {
         let device = &devices[system.device];
@@ -132,7 +127,7 @@ pub(super) fn several((devices, disks): (&[Device], &[String]), systems: &[Syste
 struct Line {
     what: String,
     at: GuestPath,
-    /// The folder of a btrfs file system; empty for all of it. None: the default one.
+    /// The btrfs subvolume; empty for the top level. None: the default subvolume.
     subvolume: Option<String>,
     /// Its type and its options.
     words: Vec<String>,
@@ -192,7 +187,7 @@ fn lines(fstab: &[u8]) -> Vec<Line> {
     lines.collect()
 }
 
-/// The disk and the partition that a name such as `/dev/sda1` or `/dev/nvme0n1p2` means. The disks of a machine are in their order.
+/// The disk and partition numbers of a name such as `/dev/sda1` or `/dev/nvme0n1p2`. The point's disks are in the guest's order.
 fn numbered(what: &str) -> Option<(usize, Option<u32>)> {
     let name = what.strip_prefix("/dev/")?;
     let numbers = |rest: &str, between: &str| {
@@ -219,7 +214,7 @@ fn numbered(what: &str) -> Option<(usize, Option<u32>)> {
     Some((usize::from(letter - b'a'), partition))
 }
 
-/// Whether a name in `/dev` means a volume of LVM or an array.
+/// Whether a name in `/dev` refers to this LVM volume or array.
 fn is_volume(what: &str, volume: &str) -> bool {
     if let Some((group, name)) = volume.split_once('/') {
         let mapped = format!("{}-{}", group.replace('-', "--"), name.replace('-', "--"));
@@ -232,7 +227,7 @@ fn is_volume(what: &str, volume: &str) -> bool {
     found == Some(name)
 }
 
-/// Whether a line of an `fstab` means a device.
+/// Whether the first field of an `fstab` line refers to `device`.
 fn means(what: &str, device: &Device) -> bool {
     let tagged = |tag: &str, folder: &str| {
         let value = what.strip_prefix(tag).map(|value| value.trim_matches('"'));
@@ -250,7 +245,7 @@ fn means(what: &str, device: &Device) -> bool {
         || is_numbered
 }
 
-/// What a Linux machine mounts, the root first. `root`: its device, and the folder in the image that is its root.
+/// The mounts of a Linux guest, the root first. `root` is the root's device and its directory in the image.
 pub(super) fn of_linux(devices: &[Device], root: (usize, &str), fstab: &[u8]) -> Vec<Place> {
     let place = |line: Line| {
         let found = |device: &Device| device.folder.is_some() && means(&line.what, device);
@@ -269,7 +264,7 @@ pub(super) fn of_linux(devices: &[Device], root: (usize, &str), fstab: &[u8]) ->
         .filter(|line| !is_root(line))
         .filter_map(place)
         .collect();
-    // What lies deeper is mounted later.
+    // Mount parents before their children.
     places.sort_by_key(|place| place.at.parts().len());
     let root = Place {
         device: root.0,
@@ -279,7 +274,7 @@ pub(super) fn of_linux(devices: &[Device], root: (usize, &str), fstab: &[u8]) ->
     std::iter::once(root).chain(places).collect()
 }
 
-/// The bind mounts of an `fstab`, in its order: a folder of the machine, and where the machine shows it, too.
+/// The bind mounts of an `fstab`, in its order, as source and target.
 pub(super) fn binds(fstab: &[u8]) -> Vec<(GuestPath, GuestPath)> {
     let lines = lines(fstab).into_iter().filter(Line::is_bind);
     lines
@@ -287,7 +282,7 @@ pub(super) fn binds(fstab: &[u8]) -> Vec<(GuestPath, GuestPath)> {
         .collect()
 }
 
-/// What a person has to know if an `fstab` mounts files that none of these places has, such as a network share.
+/// A warning if an `fstab` has mounts that `places` lacks, such as a network share.
 pub(super) fn unmounted(fstab: &[u8], places: &[Place]) -> Option<String> {
     let has_files = |line: &Line| {
         (line.what.contains(['/', '=']) || line.says(&["overlay"]))
@@ -309,7 +304,7 @@ pub(super) fn unmounted(fstab: &[u8], places: &[Place]) -> Option<String> {
     })
 }
 
-/// The drives of Windows. `system`: the device that Windows is on. It is C: unless the registry says otherwise.
+/// The drives of a Windows guest. `system` is the device with Windows, which is C: unless the registry says otherwise.
 pub(super) fn of_windows(devices: &[Device], system: usize, drives: &[(char, Drive)]) -> Vec<Place> {
     let means = |drive: &Drive, device: &Device| match drive {
         Drive::Gpt(id) => device.partition_uuid.eq_ignore_ascii_case(id),
@@ -341,7 +336,7 @@ pub(super) fn of_windows(devices: &[Device], system: usize, drives: &[(char, Dri
     letters.into_iter().filter_map(place).collect()
 }
 
-/// Where a link of Windows leads. The image names the target by the folder where it has the drive. `drives`: those folders, and where they are for whoever follows it.
+/// Translates the target of a Windows link, which the image gives below its own directory for the drive. `drives` maps those to the caller's paths.
 pub(super) fn led_by_drive(target: &[u8], drives: &[(&str, GuestPath)]) -> Option<Vec<u8>> {
     drives.iter().find_map(|(folder, at)| {
         let rest = target.strip_prefix(folder.as_bytes())?;
@@ -349,12 +344,12 @@ pub(super) fn led_by_drive(target: &[u8], drives: &[(&str, GuestPath)]) -> Optio
     })
 }
 
-/// What people call a device: the disk, with the number of its partition, or the name of the volume. `disks`: the names of the point's disks.
+/// A device's display name: disk and partition number, or the volume's name. `disks` are the names of the point's disks.
 pub(super) fn name_of(devices: &[Device], device: &Device, disks: &[String]) -> String {
     if let Some(volume) = &device.volume {
         return volume.clone();
     }
-    // What was locked takes the place of what it was in.
+    // An unlocked device takes the name of its encrypted container.
     let locked = device.unlocked.as_ref();
     let locked = locked.and_then(|locked| devices.iter().find(|device| device.name == *locked));
     if let Some(locked) = locked.filter(|locked| locked.unlocked.is_none()) {

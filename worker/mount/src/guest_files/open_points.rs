@@ -1,4 +1,4 @@
-//! The points that jobs of this worker have opened, for whoever shows a ticket.
+//! The points that this worker's jobs have opened for clients with a ticket.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,35 +19,35 @@ use super::{FilesError, Image, OpenPoint, Passphrases};
 use crate::blocking::lock;
 use crate::port::detached::TicketSecret;
 
-/// Images that run on this host at once. Each takes half a gigabyte of memory, or two, which a host of machines may not have to spare.
+/// Most images that run on this host at once. Each takes 0.5 or 2 GB of memory, which a hypervisor host may not have to spare.
 const IMAGES_MAX: usize = 4;
-/// How often a caller looks again whether there is room for one more.
+/// How often a caller polls for a free image permit.
 const WAIT: Duration = Duration::from_millis(200);
-/// A point is closed when nobody has asked for a file for so long.
+/// A point is closed after this idle time.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// The same, if so many other points were used since. A search opens all points of an item, and a worker has room for few jobs of this kind.
+/// The idle time if `LATER_MAX` other points were used since. A search opens all points of an item, and a worker runs few such jobs at once.
 const IDLE_MIN: Duration = Duration::from_secs(15);
 const LATER_MAX: usize = 4;
-/// How often whoever waits says so.
+/// How often a waiting caller resets the idle time.
 const TOUCH: Duration = Duration::from_secs(60);
 
-/// What somebody reads of a point.
+/// An access to a point, for the audit trail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Seen {
     /// Names and sizes.
     Names(String),
-    /// The contents of this file, or of all in this folder.
+    /// The contents of this file or directory tree.
     Contents(String),
 }
 
-/// Writes down who reads what.
+/// Records accesses in the audit trail.
 #[async_trait]
 pub trait Notes: Send + Sync + 'static {
-    /// Nothing is handed over if this fails. The error is its kind, and a text.
+    /// The client gets no data if this fails.
     async fn note(&self, point: PointId, by: &str, seen: Seen) -> Result<(), (Kind, String)>;
 }
 
-/// All of them. Clones share it.
+/// The registry of open points. Clones share it.
 #[derive(Clone)]
 pub struct Desk {
     seats: Arc<Mutex<BTreeMap<JobId, Arc<Reading>>>>,
@@ -63,16 +63,16 @@ impl Default for Desk {
     }
 }
 
-/// A point whose files can be read. Clones share the image, which ends with the last of them.
+/// A point with a running image. Clones share the image, which stops when the last one is dropped.
 #[derive(Clone)]
 pub(super) struct Opened {
     pub(super) point: OpenPoint,
-    /// Its share of the room on this host.
+    /// One of this host's `IMAGES_MAX` permits.
     room: Arc<OwnedSemaphorePermit>,
 }
 
 impl Opened {
-    /// Nobody reads there, except that it is kept for the next caller.
+    /// Whether no caller uses the image, which is only cached for the next one.
     fn is_idle(&self) -> bool {
         Arc::strong_count(&self.room) == 1
     }
@@ -86,14 +86,14 @@ pub struct Reading {
     pub reader: Arc<VaultReader>,
     pub point: Manifest,
     pub image: Image,
-    /// The job ends, and may let its point go.
+    /// Cancelled when the job ends and may release its point.
     over: CancellationToken,
     /// Callers with other passphrases get another image.
     open: tokio::sync::Mutex<Vec<(Passphrases, Opened)>>,
     used: Mutex<Instant>,
 }
 
-/// A job's place at the desk. Without it, nobody gets files of its point any more.
+/// A job's entry in the registry. Dropping it ends all access to the point's files.
 pub struct Seat {
     desk: Desk,
     reading: Arc<Reading>,
@@ -104,14 +104,14 @@ impl Drop for Seat {
         self.reading.over.cancel();
         let mut seats = lock(&self.desk.seats);
         let job = self.reading.job;
-        // The next attempt may sit there already.
+        // The next attempt may have registered already.
         if seats.get(&job).is_some_and(|there| Arc::ptr_eq(there, &self.reading)) {
             seats.remove(&job);
         }
     }
 }
 
-/// Whether a point is closed that nobody has used for some time. `later`: how many others were used since.
+/// Whether an idle point should be closed. `later` is the number of other points used since.
 fn is_over(idle: Duration, later: usize, is_read: bool) -> bool {
     idle >= IDLE_MAX || idle >= IDLE_MIN && later >= LATER_MAX && !is_read
 }
@@ -133,7 +133,7 @@ impl Seat {
 }
 
 impl Desk {
-    /// From now on callers get files of a point.
+    /// Registers a point, so that callers can read its files.
     pub fn sit(&self, reading: Arc<Reading>) -> Seat {
         lock(&self.seats).insert(reading.job, Arc::clone(&reading));
         Seat {
@@ -142,12 +142,11 @@ impl Desk {
         }
     }
 
-    /// What a job has opened.
     pub(super) fn find(&self, job: JobId) -> Option<Arc<Reading>> {
         lock(&self.seats).get(&job).cloned()
     }
 
-    /// Waits until one more image may run. If need be, one that nobody uses is ended for it.
+    /// Waits for an image permit, and stops an idle image if necessary.
     async fn room(&self) -> Arc<OwnedSemaphorePermit> {
         loop {
             if let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() {
@@ -183,12 +182,12 @@ impl Reading {
         }
     }
 
-    /// Somebody uses it.
+    /// Resets the idle time.
     pub(super) fn touch(&self) {
         *lock(&self.used) = Instant::now();
     }
 
-    /// Waits for `work`, as long as the point is open. It stays open as long as somebody waits.
+    /// Waits for `work` unless the point is closed. Waiting counts as use, so the point does not time out.
     pub(super) async fn while_open<T>(
         &self,
         work: impl Future<Output = Result<T, FilesError>>,
@@ -204,22 +203,21 @@ impl Reading {
         }
     }
 
-    /// For how long nobody has used it.
     pub fn idle(&self) -> Duration {
         lock(&self.used).elapsed()
     }
 
-    /// Who shows a ticket.
+    /// Verifies a ticket.
     pub(super) fn check(&self, ticket: &[u8], now_ms: u64) -> Result<Ticket, TicketError> {
         Ticket::open(&self.secret.0, ticket, now_ms)
     }
 
-    /// Tells the audit trail who reads what.
+    /// Records an access in the audit trail.
     pub(super) async fn note(&self, by: &str, seen: Seen) -> Result<(), (Kind, String)> {
         self.notes.note(self.point.point, by, seen).await
     }
 
-    /// The point as these passphrases open it. The first caller waits for the image.
+    /// Opens the point with these passphrases. The first caller waits for the image to boot.
     pub(super) async fn open(&self, desk: &Desk, passphrases: Passphrases) -> Result<Opened, FilesError> {
         let mut open = self.open.lock().await;
         let there = open.iter().position(|(with, _)| *with == passphrases);
@@ -227,7 +225,7 @@ impl Reading {
             if !opened.point.has_ended().await {
                 return Ok(opened);
             }
-            // A file system of the point may have crashed it. Another image may read the rest.
+            // One of the point's file systems may have crashed the image. A new image may read the others.
             open.remove(at);
         }
         open.retain(|(_, opened)| !opened.is_idle());
@@ -239,15 +237,15 @@ impl Reading {
         Ok(opened)
     }
 
-    /// Whether somebody opens it now, or takes what comes out of it, however slowly.
+    /// Whether a caller is opening the point or still reading from it, however slowly.
     fn is_read(&self) -> bool {
         let open = self.open.try_lock();
         !open.is_ok_and(|open| open.iter().all(|(_, opened)| opened.is_idle()))
     }
 
-    /// Ends an image that nobody uses. False: there is none.
+    /// Stops one idle image. Returns false if there is none.
     fn end_idle(&self) -> bool {
-        // Where somebody opens one now, the others may be idle, but that caller has ended them already.
+        // A caller that holds the lock is opening an image, and has already stopped the idle ones.
         let Ok(mut open) = self.open.try_lock() else {
             return false;
         };

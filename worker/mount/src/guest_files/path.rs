@@ -1,4 +1,4 @@
-//! Paths as the machine sees them, and how they lead through symbolic links. Pure.
+//! Guest paths, and their resolution through symbolic links. Pure.
 
 use std::fmt;
 
@@ -6,33 +6,28 @@ use tresor_vocabulary::escaped::escaped;
 
 use super::wire::{FileKind, Found, is_for_windows};
 
-/// Links that one path may lead through, as Linux has it.
+/// Most links that one path may follow, as in Linux.
 const LINKS_MAX: usize = 40;
 /// Longest path, bytes.
 const PATH_MAX: usize = 4096;
 
-/// Why a text is no path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
-    /// It has `..`, which may mean another folder on the machine than here.
+    /// `..` may mean another directory in the guest than here.
     #[error("write the path without ..")]
     Parent,
-    /// No file system has such a path.
     #[error("the path is too long, or has a NUL byte")]
     Invalid,
 }
 
-/// An absolute path on the machine: any bytes but NUL. `C:\Users` is `/C:/Users`.
+/// An absolute path in the guest: any bytes but NUL. `C:\Users` is `/C:/Users`.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GuestPath {
     parts: Vec<Vec<u8>>,
 }
 
 impl GuestPath {
-    /// Reads what a person typed. With a drive letter, backslashes separate names, too.
-    ///
-    /// # Errors
-    /// [`PathError`].
+    /// Parses user input. After a drive letter, backslashes also separate components.
     pub fn parse(text: &[u8]) -> Result<Self, PathError> {
         if text.len() > PATH_MAX || text.contains(&0) {
             return Err(PathError::Invalid);
@@ -56,7 +51,7 @@ impl GuestPath {
         Ok(path)
     }
 
-    /// A path that was found, however long it is.
+    /// A path that the image reported, without a length limit.
     pub(super) fn found(bytes: &[u8]) -> Self {
         let parts = bytes.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
         Self {
@@ -64,13 +59,11 @@ impl GuestPath {
         }
     }
 
-    /// Its first name, and the path behind it.
     pub(super) fn split_first(&self) -> Option<(&[u8], Self)> {
         let (first, rest) = self.parts.split_first()?;
         Some((first, Self { parts: rest.to_vec() }))
     }
 
-    /// With one more name.
     #[must_use]
     pub fn join(&self, name: &[u8]) -> Self {
         let mut path = self.clone();
@@ -78,12 +71,11 @@ impl GuestPath {
         path
     }
 
-    /// Its last name; empty for the whole machine.
+    /// The last component; empty for the root.
     pub fn name(&self) -> &[u8] {
         self.parts.last().map_or(&[], Vec::as_slice)
     }
 
-    /// The folder that it is in.
     #[must_use]
     pub fn parent(&self) -> Self {
         let parts = &self.parts[..self.parts.len().saturating_sub(1)];
@@ -119,27 +111,27 @@ impl fmt::Debug for GuestPath {
     }
 }
 
-/// A path on its way through links.
+/// The state of resolving a path through links.
 #[derive(Debug, Clone)]
 pub(super) struct Way {
     path: GuestPath,
-    /// The last name is followed, too, if it is a link.
+    /// Also follow a link in the last component.
     to_end: bool,
     links: usize,
 }
 
-/// What is next on the way.
+/// The outcome of one resolution step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
-    /// This path leads through no link.
+    /// The resolved path.
     There(GuestPath),
-    /// Look again, since a link led elsewhere.
+    /// A link was followed, so look up the new path.
     Again,
-    /// The folder has no such name. On some file systems another spelling means the same.
+    /// The directory has no such name. On some file systems, the name may exist in another case.
     Missing { folder: GuestPath, name: Vec<u8> },
-    /// Links lead in a circle.
+    /// Too many links: a loop.
     Circle,
-    /// Only Windows can read what is here.
+    /// Only Windows can read this file.
     ForWindows(GuestPath),
 }
 
@@ -148,7 +140,7 @@ impl Way {
         Self { path, to_end, links: 0 }
     }
 
-    /// Each folder on the way, and the path itself, from the first name on.
+    /// All prefixes of the path, from the first component to the full path.
     pub(super) fn stops(&self) -> Vec<GuestPath> {
         let parts = &self.path.parts;
         (1..=parts.len())
@@ -158,12 +150,12 @@ impl Way {
             .collect()
     }
 
-    /// Takes a name in place of a missing one.
+    /// Replaces a missing component with `name`.
     pub(super) fn respell(&mut self, folder: &GuestPath, name: &[u8]) {
         self.path.parts[folder.parts.len()] = name.to_vec();
     }
 
-    /// Goes on with what is at the stops: none where nothing is.
+    /// Advances with the `stat` result of each of the `stops`; None where the file is missing.
     pub(super) fn go(&mut self, found: &[Option<&Found>]) -> Step {
         let last = found.len().saturating_sub(1);
         for (at, found) in found.iter().enumerate() {
@@ -191,7 +183,7 @@ impl Way {
     }
 }
 
-/// Where a link leads that is in `folder`, and the rest of the path behind it. No folder on the way is a link, so `..` is the folder above.
+/// Joins the target of a link in `folder` with the rest of the path. `folder` contains no links, so `..` is its parent.
 fn led(folder: &GuestPath, target: &[u8], rest: &[Vec<u8>]) -> GuestPath {
     let mut path = match target.first() {
         Some(b'/') => GuestPath::default(),

@@ -1,4 +1,4 @@
-//! Asks the image over its ports: a question at a time on each.
+//! Sends requests to the image over its virtio-serial ports, one at a time on each port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use super::wire::{End, Piece, ProtocolError, Reply, TEXT_MAX, word};
 use crate::blocking::lock;
 use crate::nbd::server::Exported;
 
-/// How long the image may say nothing. It may look through millions of files before it finds one.
+/// Timeout for output from the image. It may search millions of files before it finds a match.
 const SILENT_MAX: Duration = Duration::from_secs(15 * 60);
-/// How long it may take to end a question that nobody waits for any more.
+/// Timeout for cancelling an abandoned request.
 const STOP_MAX: Duration = Duration::from_secs(60);
-/// How long to wait until it is told again. It may not have begun with the question when it was told first.
+/// Interval at which the cancellation is repeated. The first one may arrive before the request has started.
 const STOP_AGAIN: Duration = Duration::from_secs(1);
-/// Read from a port at once.
+/// Bytes read from a port at once.
 const PIECE: usize = 64 << 10;
 
-/// A question: a verb of `files-image/answer`, and its arguments.
+/// A request: a verb of `files-image/answer`, and its arguments.
 #[derive(Debug)]
 pub(super) struct Question {
     verb: &'static str,
@@ -44,7 +44,7 @@ impl Question {
         }
     }
 
-    /// With one more argument: any bytes but NUL.
+    /// Adds an argument: any bytes but NUL.
     pub(super) fn with(mut self, argument: impl AsRef<[u8]>) -> Self {
         self.words.push(Zeroizing::new(word(argument.as_ref())));
         self
@@ -58,7 +58,7 @@ struct Port {
 
 impl Port {
     async fn ask(&mut self, question: &Question) -> Result<Reply, FilesError> {
-        // No file of the point can have these bytes, unless it guesses them.
+        // The end marker is random, so that no file of the point can contain it.
         let token = hex(&random_bytes::<16>());
         let length = question.words.iter().map(|word| word.len() + 1).sum::<usize>();
         let mut line = Zeroizing::new(String::with_capacity(token.len() + question.verb.len() + length + 2));
@@ -74,7 +74,7 @@ impl Port {
         Ok(Reply::new(token))
     }
 
-    /// Reads more of an answer. False: the image has gone.
+    /// Reads more of an answer. False: the image has closed the port.
     async fn read(&mut self, reply: &mut Reply) -> std::io::Result<bool> {
         let mut piece = vec![0; PIECE];
         let length = self.stream.read(&mut piece).await?;
@@ -83,20 +83,19 @@ impl Port {
     }
 }
 
-/// The image, and the ports over which it is asked.
+/// The helper VM and its pool of ports.
 pub(super) struct Ports {
     vm: Vm,
-    /// Those that are free.
     free: Mutex<mpsc::Receiver<Port>>,
     back: mpsc::Sender<Port>,
-    /// Only ends questions on others.
+    /// The port reserved for cancelling requests on other ports.
     stops: Mutex<Port>,
-    /// Those whose questions do not end. They stay connected, because the image switches itself off when the host has gone.
+    /// Ports with stuck requests. They stay connected, because the image powers off when the host disconnects.
     lost: std::sync::Mutex<Vec<Port>>,
 }
 
 impl Ports {
-    /// Starts the image, and waits until it answers. If the processor does not get it so far, QEMU runs it alone.
+    /// Boots the image, and waits until it answers. Falls back to emulation if the boot fails with KVM.
     pub(super) async fn begin(
         image: &Image,
         disks: &[Arc<dyn Exported>],
@@ -142,7 +141,7 @@ impl Ports {
         let ports: Vec<Port> = ports.collect();
         let (back, free) = mpsc::channel(ports.len());
         for port in ports {
-            // There is room for each.
+            // The channel has capacity for every port.
             let _ = back.try_send(port);
         }
         Self {
@@ -154,18 +153,18 @@ impl Ports {
         }
     }
 
-    /// The machine has answered.
+    /// Call once the VM has answered.
     pub(super) fn has_begun(&self) {
         self.vm.has_begun();
     }
 
-    /// Whether nobody will answer any more.
+    /// Whether the VM has exited, or all ports are stuck.
     pub(super) async fn has_ended(&self) -> bool {
         let are_lost = lock(&self.lost).len() >= PORTS - 1;
         are_lost || self.vm.has_ended().await
     }
 
-    /// Asks, as soon as a port is free.
+    /// Sends a request as soon as a port is free.
     pub(super) async fn ask(self: &Arc<Self>, question: Question) -> Result<Answer, FilesError> {
         let waiting = async { self.free.lock().await.recv().await };
         let port = timeout(SILENT_MAX, waiting).await.map_err(|_| FilesError::Silent)?;
@@ -181,10 +180,7 @@ impl Ports {
         })
     }
 
-    /// Asks, and takes the answer as a whole.
-    ///
-    /// # Errors
-    /// Also when the answer is longer than `most`.
+    /// Sends a request, and collects the whole answer. Fails if the answer is longer than `most`.
     pub(super) async fn text(self: &Arc<Self>, question: Question, most: usize) -> Result<(Vec<u8>, End), FilesError> {
         let mut answer = self.ask(question).await?;
         let mut text = Vec::new();
@@ -197,7 +193,7 @@ impl Ports {
         Ok((text, answer.end()))
     }
 
-    /// As [`Self::text`], where the tools may not fail.
+    /// Like [`Self::text`], but a nonzero exit status is an error.
     pub(super) async fn done(self: &Arc<Self>, question: Question) -> Result<Vec<u8>, FilesError> {
         let (text, end) = self.text(question, TEXT_MAX).await?;
         match end.status {
@@ -206,14 +202,14 @@ impl Ports {
         }
     }
 
-    /// Ends a question that nobody waits for, and frees its port.
+    /// Cancels an abandoned request, and frees its port.
     async fn recover(self: Arc<Self>, mut port: Port, mut reply: Reply) {
         let question = Question::new("stop").with(&port.name);
         let ending = async {
             loop {
-                // Both sides have to be read: the question may wait for room on its port.
+                // Read both ports: the request may be blocked on writing to its own.
                 let drained = timeout(STOP_AGAIN, drain(&mut port, &mut reply));
-                // ◆ The port is free only after this was answered. A late order would end the next question there.
+                // ◆ Free the port only after the stop was answered. A late stop would cancel the next request on it.
                 let (stopped, drained) = tokio::join!(self.stop(&question), drained);
                 stopped?;
                 if let Ok(drained) = drained {
@@ -222,7 +218,7 @@ impl Ports {
             }
         };
         match timeout(STOP_MAX, ending).await {
-            // The receiver lives as long as we do.
+            // The receiver lives as long as `self`.
             Ok(Ok(())) => drop(self.back.try_send(port)),
             _ => {
                 tracing::debug!("a question to the image does not end, so one port is lost");
@@ -231,7 +227,7 @@ impl Ports {
         }
     }
 
-    /// Tells the image to end what it does on a port. It answers, also when there is nothing.
+    /// Tells the image to cancel the request on a port. The image answers even if none is running.
     async fn stop(&self, question: &Question) -> Result<(), FilesError> {
         let mut stops = self.stops.lock().await;
         let mut stopped = stops.ask(question).await?;
@@ -253,7 +249,7 @@ async fn drain(port: &mut Port, reply: &mut Reply) -> Result<(), FilesError> {
     }
 }
 
-/// What the tools complained about, in one line.
+/// The tools' error output, in one line.
 pub(super) fn said(end: &End) -> String {
     let text = escaped(&end.complaints);
     let text = text.replace(r"\x0a", "; ");
@@ -263,10 +259,10 @@ pub(super) fn said(end: &End) -> String {
     }
 }
 
-/// What the system says of a file that is there, and cannot be read.
+/// Error messages for a file that exists but cannot be read.
 const UNREADABLE: [&str; 3] = ["Input/output error", "Structure needs cleaning", "Bad message"];
 
-/// The complaints about what is there and cannot be read. None: nothing else was wrong than that something is missing.
+/// The error lines about files that exist but cannot be read. None if there are no such lines.
 pub(super) fn unreadable(end: &End) -> Option<String> {
     let text = String::from_utf8_lossy(&end.complaints);
     let is_meant = |line: &&str| UNREADABLE.iter().any(|error| line.ends_with(error));
@@ -275,7 +271,7 @@ pub(super) fn unreadable(end: &End) -> Option<String> {
     (!lines.is_empty()).then(|| said(&End { complaints, ..*end }))
 }
 
-/// An answer on its way. Dropping it ends the question.
+/// A streamed answer. Dropping it cancels the request.
 pub(super) struct Answer {
     ports: Arc<Ports>,
     at: Option<(Port, Reply)>,
@@ -291,7 +287,7 @@ impl Answer {
                 Some(Piece::End(end)) => {
                     self.end = Some(end);
                     if let Some((port, _)) = self.at.take() {
-                        // There is room for each.
+                        // The channel has capacity for every port.
                         let _ = self.ports.back.try_send(port);
                     }
                 }
@@ -308,10 +304,7 @@ impl Answer {
         Ok(None)
     }
 
-    /// How it ended.
-    ///
-    /// # Panics
-    /// Before the end.
+    /// The exit status and error output. Panics if the answer was not read to its end.
     pub(super) fn end(mut self) -> End {
         self.end.take().expect("whoever asks has read to the end")
     }

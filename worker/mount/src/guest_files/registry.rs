@@ -1,47 +1,44 @@
 //! Reads the drive letters of Windows from its registry. Pure.
 //!
-//! A hive is a file of cells that name each other by their offsets. Its format is described by <https://github.com/msuhanov/regf>. The file comes out of a
-//! guest, so every offset is checked, and no list is followed without end.
+//! A hive is a file of cells that refer to each other by offset. <https://github.com/msuhanov/regf> describes the format.
+//! The file comes from a guest, so every offset is checked and every traversal is bounded.
 
-/// The cells begin there, and their offsets count from there.
+/// File offset of the first cell. Cell offsets are relative to it.
 const CELLS: usize = 0x1000;
-/// Subkeys, lists of them, and values that are looked at.
+/// Most subkeys, subkey lists and values that are examined.
 const ITEMS_MAX: usize = 10_000;
-/// Longest name of a value that is looked at, bytes. That of a drive letter has 28.
+/// Longest value name that is examined, in bytes. A drive letter's name has 28.
 const NAME_MAX: usize = 64;
-/// Lists of lists do not lie deeper.
+/// Deepest nesting of subkey lists.
 const DEPTH_MAX: usize = 3;
-/// What the name of a drive letter begins with.
+/// The prefix of a drive letter's value name.
 const DRIVES: &str = r"\DosDevices\";
 
-/// Where a drive letter leads.
+/// The partition behind a drive letter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Drive {
-    /// The signature of a disk with a DOS table, and where the partition begins, bytes.
+    /// The MBR disk signature, and the partition's offset in bytes.
     Dos { signature: u32, offset: u64 },
-    /// The identifier of a GPT partition, as `PARTUUID` has it.
+    /// A GPT partition's id, in the format of `PARTUUID`.
     Gpt(String),
 }
 
-/// A hive.
 struct Hive<'a>(&'a [u8]);
 
 impl<'a> Hive<'a> {
-    /// What is in a cell.
     fn cell(&self, offset: u32) -> Option<&'a [u8]> {
         let at = CELLS.checked_add(offset as usize)?;
         let size = i32::from_le_bytes(self.0.get(at..at + 4)?.try_into().ok()?);
-        // A cell that is in use has a negative size, which counts these four bytes, too.
+        // An allocated cell has a negative size, which includes these four bytes.
         let length = size.checked_neg().and_then(|size| usize::try_from(size).ok())?;
         self.0.get(at + 4..at.checked_add(length)?)
     }
 
-    /// A key, by its cell.
     fn key(&self, offset: u32) -> Option<&'a [u8]> {
         self.cell(offset).filter(|cell| cell.starts_with(b"nk"))
     }
 
-    /// The offsets of the subkeys that a list names. `left`: how many more items are looked at, since lists may name each other.
+    /// Collects the offsets of a list's subkeys. `left` bounds the items examined, since lists may form a cycle.
     fn subkeys(&self, list: u32, depth: usize, left: &mut usize, found: &mut Vec<u32>) -> Option<()> {
         let cell = self.cell(list)?;
         let count = usize::from(u16_at(cell, 2)?);
@@ -63,7 +60,6 @@ impl<'a> Hive<'a> {
         Some(())
     }
 
-    /// A subkey with this name.
     fn subkey(&self, key: &[u8], name: &str) -> Option<&'a [u8]> {
         let (mut left, mut offsets) = (ITEMS_MAX, Vec::new());
         self.subkeys(u32_at(key, 28)?, 0, &mut left, &mut offsets)?;
@@ -96,7 +92,7 @@ impl<'a> Hive<'a> {
                 char::decode_utf16(units).map(|letter| letter.unwrap_or('?')).collect()
             }
         };
-        // Data of up to four bytes are in the value itself, and no drive has so few.
+        // Data of up to four bytes are stored inline, but a drive's data are always longer.
         let length = u32_at(cell, 4)? as usize;
         Some((name, self.cell(u32_at(cell, 8)?)?.get(..length)?))
     }
@@ -131,7 +127,7 @@ fn drive_of(data: &[u8]) -> Option<Drive> {
     })
 }
 
-/// The drive letters that `Windows/System32/config/SYSTEM` knows. A damaged hive has none.
+/// The drive letters in `Windows/System32/config/SYSTEM`. A damaged hive yields none.
 pub(super) fn drives(hive: &[u8]) -> Vec<(char, Drive)> {
     let read = || {
         let root = u32_at(hive, 0x24).filter(|_| hive.starts_with(b"regf"))?;

@@ -1,4 +1,4 @@
-//! Reads files of a point that a worker has opened, over the calls of `files.proto`.
+//! The client of `files.proto`: reads files of a point that a worker has opened.
 
 use std::error::Error as _;
 
@@ -29,7 +29,7 @@ fn said(status: &Status) -> FilesError {
             message: status.message().to_owned(),
             hint: info.hint,
         },
-        // The connection broke, or a proxy answers.
+        // The connection broke, or a proxy answered.
         None if status.source().is_some() || status.code() == Code::Unavailable => {
             FilesError::Unreachable(innermost(status).to_string())
         }
@@ -43,7 +43,7 @@ fn said(status: &Status) -> FilesError {
 }
 
 impl RemotePoint {
-    /// The files that `ticket` is for, at a worker. `job` has opened the point.
+    /// A client for the point that `job` has opened at the worker behind `channel`.
     pub fn new(channel: Channel, job: u64, ticket: Vec<u8>, passphrases: &Passphrases) -> Self {
         Self {
             client: FilesClient::new(channel),
@@ -55,10 +55,7 @@ impl RemotePoint {
         }
     }
 
-    /// All that was found on the disks, and what the tools complained about.
-    ///
-    /// # Errors
-    /// What the worker says. [`FilesError::NotOpen`]: it may open the point soon.
+    /// The point's volumes, and warnings from the scan. After [`FilesError::NotOpen`], the worker may open the point soon.
     pub async fn volumes(&self) -> Result<(Vec<Volume>, Option<String>), FilesError> {
         let answer = self.client.clone().volumes(self.access.clone()).await;
         let found = answer.map_err(|status| said(&status))?.into_inner();
@@ -87,19 +84,13 @@ impl RemotePoint {
         }
     }
 
-    /// As [`super::OpenPoint::list`].
-    ///
-    /// # Errors
-    /// What the worker says.
+    /// Like [`super::OpenPoint::list`].
     pub async fn list(&self, tree: &Tree, path: &GuestPath) -> Result<Entries, FilesError> {
         let answer = self.client.clone().list(self.request(tree, path)).await;
         Ok(entries(answer.map_err(|status| said(&status))?.into_inner()))
     }
 
-    /// As [`super::OpenPoint::find`].
-    ///
-    /// # Errors
-    /// What the worker says.
+    /// Like [`super::OpenPoint::find`].
     pub async fn find(&self, pattern: &[u8]) -> Result<Entries, FilesError> {
         let request = v1::FindFilesRequest {
             access: Some(self.access.clone()),
@@ -109,19 +100,13 @@ impl RemotePoint {
         Ok(entries(answer.map_err(|status| said(&status))?.into_inner()))
     }
 
-    /// As [`super::OpenPoint::archive`].
-    ///
-    /// # Errors
-    /// What the worker says.
+    /// Like [`super::OpenPoint::archive`].
     pub async fn archive(&self, tree: &Tree, path: &GuestPath) -> Result<Archived, FilesError> {
         let answer = self.client.clone().archive(self.request(tree, path)).await;
         Ok(archived(answer.map_err(|status| said(&status))?.into_inner()))
     }
 
-    /// The same, and what all of it takes on its disk, bytes.
-    ///
-    /// # Errors
-    /// What the worker says.
+    /// Like `archive`, and also returns the bytes allocated to the files.
     pub async fn measured_archive(&self, tree: &Tree, path: &GuestPath) -> Result<(u64, Archived), FilesError> {
         let request = v1::ListFilesRequest {
             room: true,
@@ -136,7 +121,7 @@ impl RemotePoint {
 
 fn archived(pieces: Streaming<v1::ArchivePiece>) -> Archived {
     let data = pieces.map_ok(|piece| piece.data);
-    // An older worker passes on what only Windows can read.
+    // An older worker does not filter out the files that only Windows can read.
     sieved(data.map_err(|status| said(&status)).boxed(), Telling::Error)
 }
 

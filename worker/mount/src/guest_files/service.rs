@@ -1,4 +1,4 @@
-//! Serves the calls of `files.proto` to people and programs that show a ticket.
+//! Serves `files.proto` to clients with a ticket.
 
 use std::sync::Arc;
 
@@ -17,19 +17,17 @@ use super::archive::filter::Telling;
 use super::open_points::{Desk, Opened, Reading, Seen};
 use super::{Entry, FilesError, GuestPath, Tree, Volume};
 
-/// Passphrases of one call.
+/// Most passphrases in one call.
 const PASSPHRASES_MAX: usize = 16;
 
-/// The service.
 #[derive(Clone)]
 pub struct FilesService {
     pub desk: Desk,
 }
 
-/// What a refusal is about if the job does not have its point open.
+/// The error's `field` if the job does not have its point open.
 pub(super) const JOB: &str = "job";
 
-/// What callers are told.
 fn refused(kind: Kind, message: impl Into<String>, hint: &str) -> Status {
     ErrorInfo {
         kind: kind.word().to_owned(),
@@ -44,7 +42,7 @@ impl From<FilesError> for Status {
         let info = ErrorInfo {
             kind: error.kind().word().to_owned(),
             hint: error.hint().unwrap_or_default().to_owned(),
-            // By this the caller knows that it may ask again soon.
+            // This field tells the caller that it may retry soon.
             field: String::from(if matches!(error, FilesError::NotOpen) { JOB } else { "" }),
             ..Default::default()
         };
@@ -60,14 +58,14 @@ fn tree(volume: String) -> Tree {
 }
 
 impl FilesService {
-    /// Notes what somebody reads who shows a ticket for a point, and opens the point.
+    /// Checks the ticket, records the access in the audit trail, and opens the point.
     async fn enter(
         &self,
         access: Option<v1::FilesAccess>,
         seen: impl FnOnce() -> Seen,
     ) -> Result<(Arc<Reading>, Opened), Status> {
         let access = access.unwrap_or_default();
-        // The job may be on its way to this worker.
+        // The job may not have reached this worker yet.
         let reading = self.desk.find(JobId(access.job));
         let reading = reading.ok_or(FilesError::NotOpen)?;
         let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
@@ -76,7 +74,7 @@ impl FilesService {
         if access.passphrases.len() > PASSPHRASES_MAX {
             return Err(refused(Kind::Invalid, "these are too many passphrases", ""));
         }
-        // ◆ Nobody gets anything of which the audit trail does not know. So it comes first, and a point that nobody may read is not opened either.
+        // ◆ No data leave without an audit record. So write it first, and do not even open the point if that fails.
         let noted = reading.note(&ticket.by, seen()).await;
         noted.map_err(|(kind, why)| refused(kind, format!("could not write the audit trail: {why}"), ""))?;
         let passphrases = access.passphrases.iter().map(|word| Zeroizing::new(word.to_vec()));
@@ -86,7 +84,7 @@ impl FilesService {
     }
 }
 
-/// Sends what a point gives, as long as the point is open.
+/// Streams results to the client while the point is open.
 fn sent<T: Send + 'static, M: Send + 'static>(
     (reading, opened): (Arc<Reading>, Opened),
     found: BoxStream<'static, Result<T, FilesError>>,

@@ -1,9 +1,9 @@
-//! Writes files out of an archive into a folder of this host.
+//! Extracts an archive into a directory on this host.
 //!
-//! The archive is foreign. ◆ So each file is made by its name in an open folder, and each folder on the way is opened without following a link. No path of the archive
-//! leads anywhere else, whatever links it makes before.
+//! The archive is untrusted. ◆ So each file is created relative to an open directory, and each parent is opened without following links.
+//! No path of the archive can escape, whatever links the archive created earlier.
 //!
-//! A file gets its name when it is complete. So neither an error nor a kill leaves half of one, or takes away what was there before.
+//! A file is renamed into place when it is complete. So neither an error nor a kill leaves a partial file or destroys an existing one.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -25,37 +25,32 @@ use super::error::FilesError;
 use crate::blocking::blocking;
 use crate::restore::{Existing, free};
 
-/// Pieces of the archive that wait to be written.
+/// Most archive buffers queued for the writer.
 const PIECES: usize = 16;
-/// Bits that let a program run as its owner or group.
+/// The setuid and setgid bits.
 const SET_ID: u32 = 0o6000;
-/// The extended attribute that gives a program some of root's rights, whoever starts it.
+/// The extended attribute for file capabilities, which grant some of root's rights to anyone who runs the program.
 const CAPABILITIES: &[u8] = b"security.capability";
 
-/// What becomes of some files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct UnpackOptions {
-    /// Replace files that are there. Folders that are there get the new files, and keep their owners, permissions and times.
+    /// Replace existing files. Existing directories get the new files, and keep their owners, permissions and times.
     pub overwrite: bool,
-    /// Also make devices, and programs that run as their owner or with some of root's rights.
+    /// Also restore device nodes, setuid and setgid bits, and file capabilities.
     pub special: bool,
 }
 
-/// What was written.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Unpacked {
     /// Files of all kinds.
     pub files: u64,
-    /// Data, without holes.
+    /// Bytes of data, without holes.
     pub bytes: u64,
-    /// What the files lack here that they have in the point.
+    /// The kinds of files and metadata that were not restored.
     pub lacking: BTreeSet<&'static str>,
 }
 
-/// Checks whether new files fit into a folder. That is not known for every file system.
-///
-/// # Errors
-/// [`FilesError::Full`].
+/// Fails with [`FilesError::Full`] if `need` bytes do not fit into a directory. Some file systems do not report their free space.
 pub async fn check_room(folder: &Path, need: u64) -> Result<(), FilesError> {
     let new = folder.join("new");
     match blocking(move || free(&new, Existing::Refuse)).await {
@@ -68,10 +63,8 @@ pub async fn check_room(folder: &Path, need: u64) -> Result<(), FilesError> {
     }
 }
 
-/// Writes an archive as it comes in. All files are on the disk when this returns, and some may be there after an error.
-///
-/// # Errors
-/// The first error of the archive, or of this host. If the error follows a complete archive, all files of that are written.
+/// Extracts a streamed archive. On success, all files are durable. After an error, some files may exist.
+/// If the error follows a complete archive, all of its files are written.
 pub async fn unpack(
     archive: impl Stream<Item = Result<Bytes, FilesError>>,
     folder: &Path,
@@ -90,7 +83,7 @@ pub async fn unpack(
             while let Some(piece) = archive.take()? {
                 if piece == Piece::End {
                     let done = writer.finish();
-                    // Behind the archive may come an error of whoever made it.
+                    // The producer's error may follow the archive, so drain the stream.
                     while done.is_ok() && pieces.blocking_recv().is_some() {}
                     return done;
                 }
@@ -102,7 +95,7 @@ pub async fn unpack(
     let reading = async move {
         let mut archive = std::pin::pin!(archive);
         while let Some(piece) = archive.next().await {
-            // Whoever writes has failed if nobody takes it, and says why.
+            // A closed channel means that the writer has failed. It returns the cause.
             if pieces_in.send(piece?).await.is_err() {
                 break;
             }
@@ -111,7 +104,7 @@ pub async fn unpack(
     };
     let (written, read) = futures::join!(writing, reading);
     match (written, read) {
-        // That the archive ends early only follows from this.
+        // The truncated archive is only a consequence of the read error.
         (Err(FilesError::Incomplete(_)), Err(error)) => Err(error),
         (written, read) => written.and_then(|written| read.map(|()| written)),
     }
@@ -121,20 +114,20 @@ struct Writer {
     root: OwnedFd,
     options: UnpackOptions,
     is_root: bool,
-    /// The file that gets the data now.
+    /// The file being written.
     open: Option<(File, Member, Making)>,
-    /// Files are made under names that begin with this, and end with their number.
+    /// The prefix of temporary file names. `number` completes them.
     made: String,
     number: u64,
-    /// Folders get their permissions and times last: making files in them changes these.
+    /// Directories get their permissions and times last, because creating files in them changes these.
     folders: Vec<Member>,
     done: Unpacked,
 }
 
-/// A file that is not complete. It is gone with this value, unless it got its name.
+/// An incomplete file. Dropping this value deletes the file unless it was renamed.
 struct Making {
     folder: OwnedFd,
-    /// Its name now.
+    /// The temporary name.
     made: String,
     name: Vec<u8>,
 }
@@ -144,7 +137,7 @@ impl Making {
         let (from, to) = (&self.folder, self.name.as_slice());
         if !overwrite {
             match fs::renameat_with(from, &self.made, from, to, RenameFlags::NOREPLACE) {
-                // Not every file system can. Then nothing was there when the file was begun.
+                // Some file systems lack `NOREPLACE`. Fall back to a plain rename: the name was free when the file was begun.
                 Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {}
                 named => return Ok(named?),
             }
@@ -155,12 +148,12 @@ impl Making {
 
 impl Drop for Making {
     fn drop(&mut self) {
-        // If it has its name, nothing is there any more. Only a second name for the same file stays, which nobody needs.
+        // After a rename, the temporary name is gone. It remains only if both names were hard links to one file.
         let _ = fs::unlinkat(&self.folder, &self.made, AtFlags::empty());
     }
 }
 
-/// The names on the way to a member, the last one being its own. None: it is the folder itself.
+/// The components of a member's path. Empty for the target directory itself.
 fn names(path: &[u8]) -> Result<Vec<Vec<u8>>, FilesError> {
     let parts = path.split(|byte| *byte == b'/');
     let parts = parts.filter(|part| !part.is_empty() && *part != b".");
@@ -204,7 +197,7 @@ impl Writer {
         }
     }
 
-    /// The folder of a member. Folders on the way that are missing are made: the archive may begin with a file.
+    /// Opens a member's directory. Creates missing parents, because the archive may begin with a file.
     fn folder(&self, names: &[Vec<u8>]) -> io::Result<OwnedFd> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut folder = self.root.try_clone()?;
@@ -241,14 +234,14 @@ impl Writer {
             Kind::File => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let file = File::from(fs::openat(folder, name, flags, Mode::RUSR | Mode::WUSR)?);
-                // Holes stay where no data come.
+                // Ranges without data remain holes.
                 file.set_len(member.size)?;
                 self.open = Some((file, member, making));
                 return Ok(());
             }
             Kind::Folder => {
                 match fs::mkdirat(folder, &making.name, Mode::RWXU) {
-                    // ◆ It is this host's: whoever made the archive may not open `/etc` to everybody.
+                    // ◆ An existing directory keeps its metadata: the archive must not be able to open `/etc` to everybody.
                     Err(Errno::EXIST) if self.options.overwrite => {}
                     made => {
                         made?;
@@ -291,7 +284,7 @@ impl Writer {
         Ok(making.complete(self.options.overwrite)?)
     }
 
-    /// Ends the file that got data.
+    /// Finishes the file being written.
     fn close(&mut self) -> Result<(), FilesError> {
         let Some((file, member, making)) = self.open.take() else {
             return Ok(());
@@ -303,7 +296,7 @@ impl Writer {
 
     fn finish(mut self) -> Result<Unpacked, FilesError> {
         self.close()?;
-        // Those that lie in others come later in the archive.
+        // Go in reverse: subdirectories come after their parents in the archive.
         for member in std::mem::take(&mut self.folders).into_iter().rev() {
             let dressed = names(&member.path)
                 .map_err(Trouble::from)
@@ -315,7 +308,7 @@ impl Writer {
         Ok(self.done)
     }
 
-    /// Gives an open file or folder its owner, attributes, permissions and times, in this order: each may change what comes later.
+    /// Sets owner, attributes, permissions and times of an open file or directory. The order matters: each may change the later ones.
     fn dress(&mut self, file: &OwnedFd, member: &Member) -> Result<(), Trouble> {
         let ids = (Some(Uid::from_raw(member.owner)), Some(Gid::from_raw(member.group)));
         self.note("owners", fs::fchown(file, ids.0, ids.1))?;
@@ -323,13 +316,13 @@ impl Writer {
             let given = fs::fsetxattr(file, name.as_slice(), value, XattrFlags::empty());
             self.note("extended attributes", given.map_err(too_large))?;
         }
-        // The kernel takes the access list for the permissions of the group, and both agree in the archive.
+        // The kernel ties the group permissions to the ACL, and both agree in the archive.
         fs::fchmod(file, self.mode(member))?;
         fs::futimens(file, &times(member))?;
         Ok(())
     }
 
-    /// The same for what cannot be opened, or must not be: links, pipes and devices.
+    /// Like `dress`, for files that cannot or must not be opened: links, pipes and devices.
     fn dress_by_name(&mut self, folder: &OwnedFd, name: &[u8], member: &Member) -> Result<(), Trouble> {
         let ids = (Some(Uid::from_raw(member.owner)), Some(Gid::from_raw(member.group)));
         let owned = fs::chownat(folder, name, ids.0, ids.1, AtFlags::SYMLINK_NOFOLLOW);
@@ -346,7 +339,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The extended attributes that a file gets.
+    /// The extended attributes to restore.
     fn attributes<'a>(&mut self, member: &'a Member) -> Vec<&'a (Vec<u8>, Vec<u8>)> {
         let (given, left): (Vec<_>, Vec<_>) = member
             .attributes
@@ -367,7 +360,7 @@ impl Writer {
         Mode::from_raw_mode(member.mode)
     }
 
-    /// Notes what this user or this file system cannot give.
+    /// Records in `lacking` what this user or file system cannot set.
     fn note(&mut self, what: &'static str, given: Result<(), Errno>) -> Result<(), Trouble> {
         match given {
             Err(Errno::PERM | Errno::OPNOTSUPP | Errno::INVAL | Errno::NOSYS) => {
@@ -379,7 +372,7 @@ impl Writer {
     }
 }
 
-/// An attribute may be too large for the file system here: ext4 has no room for some streams of Windows. Then the file does without it.
+/// Treats an oversized attribute as unsupported, so that the file is restored without it. Some Windows streams are too large for ext4.
 fn too_large(error: Errno) -> Errno {
     match error {
         Errno::NOSPC | Errno::TOOBIG | Errno::RANGE => Errno::OPNOTSUPP,
@@ -398,7 +391,7 @@ fn times(member: &Member) -> Timestamps {
     }
 }
 
-/// What happened to one file.
+/// The error for one file.
 enum Trouble {
     Host(io::Error),
     Archive(FilesError),

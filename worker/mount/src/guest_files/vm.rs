@@ -1,7 +1,7 @@
-//! Runs the image beside the disks of a point: a machine without a network, which ends with this value.
+//! Runs the image in a helper VM that has a point's disks and no network.
 //!
-//! Its disks are read over NBD from this process. What it writes to them goes into images that are thrown away: a file system that was in use replays its journal.
-//! Where this process is root, QEMU runs as a user of its own, who owns nothing but the folder of this machine.
+//! The VM reads its disks over NBD from this process. Its writes, such as journal replays, go to throwaway overlays.
+//! If this process is root, QEMU runs as a separate user that owns only this VM's directories.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -26,21 +26,19 @@ use crate::nbd::server::{self, Export, Exported, Listener, ServerLimits};
 use crate::qemu::{PrivateFolder, QemuError, Server, Stranger};
 use crate::source::DiskFormat;
 
-/// Runs the machine.
 pub(super) const PROGRAM: &str = "qemu-system-x86_64";
-/// The device by which the processor runs machines.
 const KVM: &str = "/dev/kvm";
-/// Questions that are answered at once, and one port that only ends others.
+/// One port for each concurrent request, and one for cancelling requests.
 pub(super) const PORTS: usize = 5;
-/// What the kernel is told. It does not test its timer, because it gives up if a busy host holds that test up. It saves the time to test its ciphers and to rewrite its locks.
+/// The timer check is off, because the kernel panics if a busy host delays it. Skipping cipher self-tests and lock patching saves boot time.
 const KERNEL_OPTIONS: &str =
     "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check cryptomgr.notests noreplace-smp";
-/// How long QEMU may take to connect: it does so before the machine begins.
+/// Timeout for QEMU to connect to its sockets, which it does before the VM boots.
 const START_MAX: Duration = Duration::from_secs(60);
-/// What of the console is kept.
+/// Bytes of console output that are kept.
 const WORDS_MAX: usize = 4 << 10;
 
-/// Memory of the machine, MiB.
+/// Memory of the VM in MiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Memory {
     /// Enough for all file systems.
@@ -49,27 +47,27 @@ pub(super) enum Memory {
     Unlocks = 1536,
 }
 
-/// Who runs the code of the machine.
+/// QEMU's accelerator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Runner {
-    /// The processor, if this user may use KVM. Else QEMU does it.
+    /// KVM if this user may use it, otherwise TCG.
     Processor,
-    /// QEMU, which translates it.
+    /// Emulation with TCG.
     Qemu,
 }
 
-/// The processor could not run a machine. That does not change while this process lives.
+/// Set when KVM has failed to run a VM, for the rest of this process's life.
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 impl Runner {
-    /// Who runs the next machine. Blocks for some milliseconds.
+    /// Chooses the accelerator for the next VM. Blocks for some milliseconds.
     pub(super) fn next() -> Self {
         let is_closed =
             || std::fs::metadata(KVM).is_ok_and(|kvm| is_for_root(kvm.mode(), kvm.gid())) && Stranger::new().is_other();
         Self::with(Path::new(KVM), HAS_FAILED.load(Ordering::Relaxed) || is_closed())
     }
 
-    /// Without access to KVM, QEMU would fall back by itself. But the machine would have only the short time of KVM to boot, and a busy host would boot it twice.
+    /// Without access to KVM, QEMU would fall back by itself. But the short boot timeout of KVM would apply, and a busy host would boot twice.
     fn with(kvm: &Path, has_failed: bool) -> Self {
         match has_failed || File::options().read(true).write(true).open(kvm).is_err() {
             true => Self::Qemu,
@@ -77,12 +75,12 @@ impl Runner {
         }
     }
 
-    /// From now on QEMU runs all machines of this process.
+    /// Disables KVM for all later VMs of this process.
     pub(super) fn note_failure() {
         HAS_FAILED.store(true, Ordering::Relaxed);
     }
 
-    /// How long the machine may take until it answers: two seconds are usual with KVM, and half a minute without.
+    /// The boot timeout. A boot usually takes two seconds with KVM, and half a minute without.
     pub(super) fn boot_max(self) -> Duration {
         match self {
             Self::Processor => Duration::from_secs(60),
@@ -97,21 +95,21 @@ fn is_for_root(mode: u32, group: u32) -> bool {
     allowed & 0o6 != 0o6
 }
 
-/// A running machine. It ends when this is dropped.
+/// A running helper VM. Dropping this value stops it.
 pub(super) struct Vm {
     server: Arc<Server>,
-    /// Why it stands still, if it does.
+    /// Why QEMU paused the VM, if it did.
     halt: Arc<OnceLock<Halt>>,
     _monitor: AbortOnDropHandle<()>,
     words: Arc<Mutex<Vec<u8>>>,
     _console: AbortOnDropHandle<()>,
     _disks: DropGuard,
     _folder: PrivateFolder,
-    /// The images that QEMU writes to.
+    /// The directory of the overlays.
     images: Mutex<Option<PrivateFolder>>,
 }
 
-/// QEMU's arguments. Its sockets are in `folder`, and the images that it writes to in `images`.
+/// QEMU's arguments. Its sockets are in `folder`, and its overlays in `images`.
 fn arguments(
     image: &Image,
     (folder, images): (&Path, &Path),
@@ -119,7 +117,7 @@ fn arguments(
     (memory, runner): (Memory, Runner),
 ) -> Option<Vec<OsString>> {
     let within = |name: &str| folder.join(name).to_str().map(str::to_owned);
-    // In an option, a comma is written twice.
+    // QEMU options escape a comma by doubling it.
     let option = |name: &str| within(name).map(|path| path.replace(',', ",,"));
     let mut words: Vec<String> = [
         "-nodefaults",
@@ -134,13 +132,13 @@ fn arguments(
             Runner::Processor => "pc,usb=off,accel=kvm:tcg",
             Runner::Qemu => "pc,usb=off,accel=tcg",
         },
-        // Where KVM has to follow the page tables by itself, it does not know this instruction, which Linux uses if it is there.
+        // With shadow page tables, KVM does not support `cmpxchg16b`, which Linux uses if the CPU offers it.
         "-cpu",
         "max,cx16=off",
         "-smp",
         match runner {
             Runner::Processor => "2",
-            // Each is a thread of QEMU. On a busy host one of them would spin until the other has its turn.
+            // Each vCPU is a QEMU thread. On a busy host, one would spin until the other is scheduled.
             Runner::Qemu => "1",
         },
     ]
@@ -190,7 +188,7 @@ fn arguments(
 }
 
 impl Vm {
-    /// Starts the machine. Gives it, and the host's ends of its ports.
+    /// Starts the VM. Also returns the host's ends of its ports.
     pub(super) async fn start(
         image: &Image,
         disks: Vec<Arc<dyn Exported>>,
@@ -264,22 +262,20 @@ impl Vm {
         Ok((vm, streams))
     }
 
-    /// The machine works, so QEMU has all files open. Their names go now, and what they take goes with QEMU, however this process ends.
+    /// Unlinks the overlays once the VM works and QEMU has them open. Their space is then freed when QEMU exits, however this process ends.
     pub(super) fn has_begun(&self) {
         drop(lock(&self.images).take());
     }
 
-    /// Ends the machine at once.
     pub(super) fn end(&self) {
         self.server.kill();
     }
 
-    /// Whether the machine has gone.
     pub(super) async fn has_ended(&self) -> bool {
         self.server.ended(Duration::ZERO).await.is_some()
     }
 
-    /// The last line on its console.
+    /// The last line on the console.
     pub(super) fn last_words(&self) -> String {
         let words = String::from_utf8_lossy(&lock(&self.words)).into_owned();
         let last = words.lines().map(str::trim).rfind(|line| !line.is_empty());
@@ -287,7 +283,7 @@ impl Vm {
         last.chars().filter(|letter| !letter.is_control()).collect()
     }
 
-    /// Why the machine does not answer any more.
+    /// Why the VM no longer answers.
     pub(super) async fn why(&self) -> FilesError {
         match self.halt.get() {
             Some(Halt::Full) => return io::Error::from(io::ErrorKind::StorageFull).into(),
@@ -295,7 +291,7 @@ impl Vm {
             None => {}
         }
         match self.server.ended(Duration::from_millis(500)).await {
-            // The machine has switched itself off, or its kernel gave up.
+            // The VM has powered off, or its kernel panicked.
             Some(ended) if ended.is_success() => FilesError::Ended(self.last_words()),
             Some(ended) => ended.into_error().into(),
             None => FilesError::Silent,
@@ -303,20 +299,20 @@ impl Vm {
     }
 }
 
-/// Ends a machine that stands still.
+/// Kills the VM if QEMU pauses it.
 async fn watch(monitor: UnixStream, server: Weak<Server>, halt: Arc<OnceLock<Halt>>) {
     let Some(found) = halted(monitor).await else { return };
     if found == Halt::GaveUp {
         Runner::note_failure();
     }
-    // It is set once.
+    // Only this task sets it.
     let _ = halt.set(found);
     if let Some(server) = server.upgrade() {
         server.kill();
     }
 }
 
-/// Keeps the end of what the machine writes on its console.
+/// Keeps the tail of the VM's console output.
 async fn listen(mut console: UnixStream, words: Arc<Mutex<Vec<u8>>>) {
     let mut piece = [0; 1024];
     while let Ok(length @ 1..) = console.read(&mut piece).await {

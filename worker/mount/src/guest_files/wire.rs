@@ -1,48 +1,48 @@
-//! What the image says on its ports (`files-image/answer`). Pure.
+//! Parses the image's output on its ports (`files-image/answer`). Pure.
 //!
-//! All of it is foreign: a file system of the point may have taken the image's kernel over. So every length is bounded, and nothing that it says is trusted to be
-//! a path of this host.
+//! All output is untrusted: a file system of the point may have compromised the image's kernel.
+//! So every length is bounded, and no output is trusted as a path on this host.
 
 use std::fmt::Write as _;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
-/// Longest answer to a question that is taken as a whole.
+/// Longest answer that is collected as a whole.
 pub(super) const TEXT_MAX: usize = 4 << 20;
-/// Longest complaint.
+/// Longest error output.
 const COMPLAINTS_MAX: usize = 64 << 10;
-/// Longest line behind a token: its status and a length.
+/// Longest line after a token, with the exit status and a length.
 const END_MAX: usize = 32;
-/// Longest description of one file: its path and its target, of 4096 bytes each for Linux, but found ones may lie deeper.
+/// Longest entry of a listing. Linux limits a path and a link target to 4096 bytes each, but a search may find deeper files.
 const ENTRY_MAX: usize = 256 << 10;
-/// Fields of each file.
+/// Fields in each entry of a listing.
 const FIELDS: usize = 10;
-/// Block devices that are taken.
+/// Most block devices that are accepted.
 const DEVICES_MAX: usize = 4096;
 
-/// Partitions that the image cannot read, by their types in tables of GPT and DOS.
+/// GPT and MBR partition types that the image cannot read.
 const UNREAD: [(&str, &str); 3] = [
     ("af9b60a0-1431-4f62-bc68-3311714a69ad", "dynamic disks of Windows"),
     ("0x42", "dynamic disks of Windows"),
     ("e75caf8f-f680-4cee-afa3-b001e56efc2d", "Storage Spaces of Windows"),
 ];
 
-/// How the image begins the target of a link that it has in place of a file, or of a folder, that only Windows can read: its contents are in a cloud, for example.
+/// Target prefix of the link that the image shows for a file or directory that only Windows can read, such as a cloud file.
 const FOR_WINDOWS: &[u8] = b"unsupported reparse";
-/// The target in place of the name of an app. Each person of Windows has some of them, and they have no contents anywhere.
+/// The link target of an app execution alias. Every Windows user has some, and they have no contents.
 const APP: &[u8] = b"unsupported reparse tag 0x8000001b";
 
-/// Whether a link with this target is in place of what only Windows can read.
+/// Whether a link with this target stands for a file that only Windows can read.
 pub(super) fn is_for_windows(target: &[u8]) -> bool {
     target.starts_with(FOR_WINDOWS) && target != APP
 }
 
-/// Why the image is not believed.
+/// Invalid output from the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the image gave an invalid answer: {0}")]
 pub struct ProtocolError(pub(super) &'static str);
 
-/// A word of a question: plain bytes as they are, others as `\0ooo`.
+/// Encodes an argument of a request: safe bytes as they are, others as `\0ooo`.
 pub(super) fn word(bytes: &[u8]) -> String {
     let mut word = String::with_capacity(bytes.len());
     for byte in bytes {
@@ -62,21 +62,21 @@ pub(super) enum Piece {
     End(End),
 }
 
-/// How a question ended.
+/// How a request ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct End {
-    /// 0: all went well.
+    /// The exit status.
     pub(super) status: u32,
-    /// What the tools complained about.
+    /// The tools' error output.
     pub(super) complaints: Vec<u8>,
 }
 
-/// An answer as it comes in: any bytes, the question's token, a status, and complaints.
+/// A streaming parser for an answer: the body, the request's token, the exit status, and error output.
 #[derive(Debug)]
 pub(super) struct Reply {
     token: String,
     buffer: BytesMut,
-    /// Behind the token: the status, and the complaints' length.
+    /// The exit status and the length of the error output, which follow the token.
     end: Option<(u32, usize)>,
 }
 
@@ -89,12 +89,12 @@ impl Reply {
         }
     }
 
-    /// Takes what came. What is left behind the end of one answer belongs to nobody.
+    /// Adds input. Bytes after the end of the answer are ignored.
     pub(super) fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next piece; none as long as more has to come.
+    /// The next piece. None: more input is needed.
     pub(super) fn take(&mut self) -> Result<Option<Piece>, ProtocolError> {
         if self.end.is_none() {
             let token = self.token.as_bytes();
@@ -112,7 +112,7 @@ impl Reply {
                 }
                 Some(at) => return Ok(Some(Piece::Body(self.buffer.split_to(at).freeze()))),
                 None => {
-                    // The token may have come in part.
+                    // The buffer may end with a partial token.
                     let sure = self.buffer.len().saturating_sub(token.len() - 1);
                     let body = (sure > 0).then(|| Piece::Body(self.buffer.split_to(sure).freeze()));
                     return Ok(body);
@@ -127,7 +127,6 @@ impl Reply {
     }
 }
 
-/// Where `wanted` begins.
 fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     let first = wanted.first()?;
     let mut from = 0;
@@ -153,12 +152,9 @@ fn end_of(line: &[u8]) -> Result<(u32, usize), ProtocolError> {
         .ok_or(ProtocolError("an answer ends in a wrong way"))
 }
 
-/// What a file is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
-    /// With contents.
     File,
-    /// With other files in it.
     Folder,
     /// A symbolic link.
     Link,
@@ -167,7 +163,7 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    /// Its word in messages and JSON.
+    /// The name in messages and JSON.
     pub const fn word(self) -> &'static str {
         match self {
             Self::File => "file",
@@ -177,41 +173,40 @@ impl FileKind {
         }
     }
 
-    /// The kind with this word.
     pub(super) fn of(word: &str) -> Self {
         let mut known = [Self::File, Self::Folder, Self::Link].into_iter();
         known.find(|kind| kind.word() == word).unwrap_or(Self::Special)
     }
 }
 
-/// A file as the image found it.
+/// A file's metadata as the image reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Found {
     /// Its path in the image.
     pub(super) path: Vec<u8>,
     pub(super) kind: FileKind,
-    /// Permissions, with the bits for setuid, setgid and sticky.
+    /// Permissions, including the setuid, setgid and sticky bits.
     pub(super) mode: u32,
     pub(super) owner: u32,
     pub(super) group: u32,
     pub(super) links: u64,
     pub(super) size: u64,
-    /// What it takes on its disk.
+    /// Bytes allocated on disk.
     pub(super) allocated: u64,
-    /// When it was changed last, seconds since 1970 and nanoseconds behind that.
+    /// Unix time in seconds, and nanoseconds.
     pub(super) modified: (i64, u32),
-    /// Where a link leads.
+    /// The target of a symbolic link.
     pub(super) target: Vec<u8>,
 }
 
-/// Files as they come in.
+/// A streaming parser for file listings.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     buffer: BytesMut,
 }
 
 impl Listing {
-    /// Takes what came, and gives the files that are complete.
+    /// Consumes input, and returns the complete entries.
     pub(super) fn feed(&mut self, bytes: &[u8]) -> Result<Vec<Found>, ProtocolError> {
         self.buffer.extend_from_slice(bytes);
         let mut found = Vec::new();
@@ -225,7 +220,7 @@ impl Listing {
         Ok(found)
     }
 
-    /// Checks that nothing is left of a file when all has come.
+    /// Checks that the input did not end within an entry.
     pub(super) fn finish(&self) -> Result<(), ProtocolError> {
         match self.buffer.is_empty() {
             true => Ok(()),
@@ -272,36 +267,35 @@ fn time_of(text: &str) -> Option<(i64, u32)> {
     Some((seconds, digits.parse().ok()?))
 }
 
-/// A block device of the image: a disk of the point, a part of one, or what several make up.
+/// A block device in the image: a disk of the point, a partition, a volume or an array.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Device {
     /// In the image: `vda1`, `dm-3`.
     pub(super) name: String,
-    /// Which disk of the point it is on, by its number.
+    /// The index of the point's disk that the device is on.
     pub(super) disk: Option<usize>,
-    /// Its number in the table of partitions.
     pub(super) partition: Option<u32>,
     /// `GROUP/VOLUME` of LVM, or the name of an array.
     pub(super) volume: Option<String>,
-    /// The device that was locked, if this is what was in it.
+    /// The encrypted container, if this device is its unlocked mapping.
     pub(super) unlocked: Option<String>,
     /// The first device that a volume or an array is on.
     pub(super) below: String,
     /// `ext4`, `crypto_LUKS`.
     pub(super) format: String,
-    /// There are files on it.
+    /// The device holds a file system.
     pub(super) has_files: bool,
     pub(super) uuid: String,
     pub(super) label: String,
-    /// The identifier of the partition, as `PARTUUID` has it.
+    /// In the format of `PARTUUID`.
     pub(super) partition_uuid: String,
-    /// Where the partition begins, bytes.
+    /// The partition's offset in bytes.
     pub(super) offset: u64,
-    /// Where its files are in the image.
+    /// The mount point in the image.
     pub(super) folder: Option<String>,
-    /// Of btrfs: the folder that a machine gets which names no subvolume; empty for all of it. None: the image is older than this program, and does not say it.
+    /// The default btrfs subvolume; empty for the top level. None: an older image, which does not report it.
     pub(super) subvolume: Option<String>,
-    /// Why there are none.
+    /// Why the device's files cannot be read.
     pub(super) problem: Option<String>,
 }
 
@@ -326,7 +320,7 @@ fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// What `scan` says: the devices, and what the tools complained about.
+/// Parses the output of `scan`: the devices, and the tools' warnings.
 pub(super) fn devices(text: &[u8]) -> Result<(Vec<Device>, Option<String>), ProtocolError> {
     let text = String::from_utf8_lossy(text);
     let (mut devices, mut complaint) = (Vec::new(), None);

@@ -1,30 +1,30 @@
-//! Decides what to fetch before a client asks for it. Pure.
+//! Plans read-ahead. Pure.
 //!
-//! Clients read a disk in several runs at a time: a copy uses several connections, and a machine reads several files. A read that begins where a run ends goes on
-//! with it, and the longer a run is, the more is fetched ahead.
+//! Clients read a disk in several sequential runs at once: a copy uses several connections, and a VM reads several files.
+//! A read that begins where a run ends extends that run. The longer a run is, the more is prefetched.
 
 use std::ops::Range;
 
-/// Runs that are followed.
+/// Most runs that are tracked.
 const RUNS: usize = 16;
-/// How far from the end of a run a read may begin: requests of a client overtake each other.
+/// How far from the end of a run a read may begin, since a client's requests arrive out of order.
 const NEAR: u64 = 2 << 20;
-/// Bytes that are fetched ahead of a run when it begins to be one. They double with each further fetch.
+/// The initial read-ahead window in bytes. It doubles with each further fetch.
 const FIRST: u64 = 1 << 20;
-/// The most, for each run. A quarter of the memory for a disk is enough to have some frames on their way at any time.
+/// The largest window of a run. A quarter of a disk's memory is enough to keep some frames in flight.
 const MOST: u64 = 32 << 20;
-/// So long is no file that a boot reads. It is a copy of the disk.
+/// A run of this length is a copy of the disk: a boot reads no file that large.
 const COPY: u64 = 64 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Run {
     start: u64,
     end: u64,
-    /// All up to here was fetched.
+    /// The end of the prefetched range.
     fetched: u64,
-    /// Bytes to be fetched ahead.
+    /// The read-ahead window in bytes.
     window: u64,
-    /// When it went on last.
+    /// When the run was last read, for LRU eviction.
     turn: u64,
 }
 
@@ -35,21 +35,20 @@ pub(super) struct Ahead {
     turn: u64,
 }
 
-/// What a read is a part of.
+/// The read-ahead decision for one read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Noted {
     /// What to fetch now. It may reach beyond the disk.
     pub(super) fetch: Range<u64>,
-    /// Somebody copies the disk.
+    /// The read belongs to a copy of the disk.
     pub(super) is_copy: bool,
 }
 
 impl Ahead {
-    /// Notes a read.
     pub(super) fn note(&mut self, read: &Range<u64>) -> Noted {
         self.turn += 1;
         let goes_on = |run: &&mut Run| read.start.abs_diff(run.end) <= NEAR;
-        // The nearest one, as two may run beside each other.
+        // Take the nearest run, as two may be adjacent.
         let runs = self.runs.iter_mut().filter(goes_on);
         if let Some(run) = runs.min_by_key(|run| read.start.abs_diff(run.end)) {
             run.turn = self.turn;
@@ -59,7 +58,7 @@ impl Ahead {
             }
             run.end = read.end;
             let from = run.fetched.max(run.end);
-            // Fetch again when half of it was read.
+            // Fetch again when half of the window was read.
             if from - run.end > run.window / 2 {
                 return Noted { fetch: 0..0, is_copy };
             }

@@ -1,4 +1,4 @@
-//! What the process that serves a point asks the worker that is connected to it. The worker has the vault's index, and gets leases with present keys.
+//! Requests from the export process to its connected worker. The worker has the vault's index, and gets leases with the current keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,31 +16,30 @@ use tresor_vocabulary::failure::Kind;
 use super::orders::Access;
 use crate::detached::lines;
 
-/// How long a client waits for an answer at most, and how long the answer holds.
+/// How long a client waits for an answer, and how long the answer is cached.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 const HOLDS: Duration = Duration::from_secs(60);
-/// Pieces of one question. Their names fill a tenth of a line.
+/// Most pieces in one request. Their ids fill a tenth of the longest line.
 const ASKED_MAX: usize = 1000;
-/// How often to ask for other keys and stores, while those that are known do not help.
+/// How often to ask for new keys and stores while the known ones fail.
 const AGAIN: Duration = Duration::from_secs(30 * 60);
 
-/// What the process asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
-    /// Where these pieces are: nothing in the vault leads to them.
+    /// Locate these pieces, which no hint or redirect in the vault reaches.
     Where(Vec<[u8; 32]>),
-    /// The keys and the stores of the vault, as they are now. The worker ends its attempt, because the next one has them.
+    /// Send the vault's current keys and stores. The worker ends its attempt, because the next attempt has them.
     Access,
 }
 
-/// What a worker says once it knows the process.
+/// A worker's message to the process after the initial exchange.
 #[derive(Serialize, Deserialize)]
 pub enum Said {
     Places(Vec<([u8; 32], Option<Place>)>),
     Access(Access),
 }
 
-/// A place in a vault: the writer of the pack; then the pack's number, and the place in it.
+/// A serialized `Location`: the pack's writer, then pack number, frame offset, frame length and position in the frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place(String, [u32; 4]);
 
@@ -67,11 +66,11 @@ impl Place {
 struct Open {
     wanted: BTreeSet<ChunkId>,
     found: BTreeMap<ChunkId, (Instant, Option<Location>)>,
-    /// When access was asked for last, and how often.
+    /// When access was last requested, and how many times.
     access: Option<(Instant, u64)>,
 }
 
-/// The questions of a process that have no answer yet.
+/// The process's pending requests.
 #[derive(Debug)]
 pub(super) struct Asking(watch::Sender<Open>);
 
@@ -80,7 +79,7 @@ impl Asking {
         Self(watch::Sender::new(Open::default()))
     }
 
-    /// Asks for the present keys and stores, if that was not done a moment ago.
+    /// Asks for the current keys and stores, at most once per `AGAIN`.
     pub(super) fn ask_access(&self) {
         self.0.send_if_modified(|open| {
             let times = match open.access {
@@ -93,7 +92,7 @@ impl Asking {
         });
     }
 
-    /// Takes what a worker has found.
+    /// Records the locations that a worker has found.
     pub(super) fn answered(&self, places: Vec<([u8; 32], Option<Place>)>) {
         self.0.send_modify(|open| {
             open.found.retain(|_, (at, _)| at.elapsed() < HOLDS);
@@ -106,11 +105,11 @@ impl Asking {
         });
     }
 
-    /// Asks a worker whatever comes up, until it does not listen any more.
+    /// Forwards requests to a worker until it disconnects.
     pub(super) async fn ask(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let mut open = self.0.subscribe();
         let times = |open: &Open| open.access.map_or(0, |(_, times)| times);
-        // Whoever has just come says by itself how the vault is opened.
+        // A worker that has just connected sends the access without being asked.
         let mut access = times(&open.borrow());
         let mut asked = BTreeSet::new();
         loop {
@@ -133,7 +132,7 @@ impl Asking {
     }
 }
 
-/// It only reads.
+/// A read-only index.
 #[async_trait]
 impl ChunkIndex for Asking {
     async fn lookup(&self, _: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError> {
@@ -148,7 +147,7 @@ impl ChunkIndex for Asking {
         Ok(())
     }
 
-    /// Nobody answers while no worker runs. Then a piece that is not at its place cannot be read yet.
+    /// Fails while no worker runs, so a piece that is not at its hint cannot be read until one connects.
     async fn locate(&self, ids: &[ChunkId]) -> Result<Vec<Option<Location>>, IndexError> {
         self.0.send_if_modified(|open| {
             let is_known = |id: &&ChunkId| open.found.get(*id).is_some_and(|(at, _)| at.elapsed() < HOLDS);
@@ -164,7 +163,7 @@ impl ChunkIndex for Asking {
         if let Ok(Ok(open)) = tokio::time::timeout(ANSWER_MAX, answered).await {
             return Ok(ids.iter().map(|id| open.found.get(id)?.1).collect());
         }
-        // So the next reader asks again.
+        // Withdraw the request, so that the next reader asks again.
         self.0.send_modify(|open| {
             for id in ids {
                 open.wanted.remove(id);

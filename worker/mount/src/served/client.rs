@@ -1,4 +1,4 @@
-//! The worker's end of a process that serves a point.
+//! The worker's connection to an export process.
 
 use std::io;
 use std::path::Path;
@@ -14,16 +14,15 @@ use super::orders::{Answer, Orders};
 use crate::detached::{Apart, lines};
 use crate::processes::{Word, is_dead};
 
-/// A process that serves a point. It does not end when this is dropped.
+/// A connection to an export process. Dropping it does not end the process.
 pub struct Client {
-    /// What it serves.
     pub disks: Vec<Served>,
     reader: BufReader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
 }
 
 impl Client {
-    /// Finds the process that listens at a socket. None: it has ended, or could not begin.
+    /// Connects to the process behind a control socket. None: it has exited, or failed to start.
     pub async fn find(words: &Path) -> io::Result<Option<Self>> {
         let found = async { Self::hear(UnixStream::connect(words).await?, &Word::Tell).await };
         match found.await {
@@ -33,7 +32,7 @@ impl Client {
         }
     }
 
-    /// Begins a process. After an error there is none.
+    /// Starts a process. After an error, no process is left.
     pub async fn begin(apart: &Apart, orders: &Orders) -> io::Result<Self> {
         let answer = Self::hear(apart.start().await?, orders).await?;
         let answer = answer.unwrap_or_else(|| Err(String::from("it ended at once")));
@@ -48,12 +47,12 @@ impl Client {
         Ok(answer.map(|answer| answer.map(|disks| Self { disks, reader, writer })))
     }
 
-    /// What the process asks next; none: it has ended, however it did. A question is lost when the future is dropped.
+    /// The process's next request. None: it has exited. Not cancel safe: dropping the future loses a request.
     pub async fn asked(&mut self) -> Option<Question> {
         lines::read(&mut self.reader).await.ok().flatten()
     }
 
-    /// Tells it something. Whether it has ended, the next question says.
+    /// Sends a message. If the process has exited, the next call of `asked` shows that.
     pub async fn say(&mut self, said: &Said) {
         let _ = lines::write(&mut self.writer, said).await;
     }

@@ -1,4 +1,4 @@
-//! A disk as it is served: what clients will read is fetched before they ask.
+//! An exported disk, with prefetching.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -22,41 +22,40 @@ use crate::blocking::{blocking, lock};
 use crate::nbd::server::{ExportError, Exported};
 use crate::point_disk::{Piece, PointDisk, Stretch};
 
-/// Fetches that run beside the reads of clients.
+/// Concurrent prefetches.
 const FETCHES: usize = 16;
-/// Bytes of one of them. Each is done by a task of its own, so that all cores open frames.
+/// Bytes of one prefetch. Each is a separate task, so that all cores decode frames.
 const FETCH: u64 = 1 << 20;
-/// How soon a read is tried again if the store does not answer, and then at most how long later.
+/// Backoff for reads while the store does not answer.
 const PAUSES: Pauses = Pauses {
     first: Duration::from_millis(500),
     longest: Duration::from_secs(15),
 };
-/// How long a store may not answer until a worker is asked whether the vault has others.
+/// How long a store may fail before a worker is asked for other stores.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Plans {
     ahead: Ahead,
     recording: Recording,
     replay: Replay,
-    /// When the first read came.
     begun: Option<Instant>,
 }
 
-/// A disk of a point, for clients that wait for each read.
+/// A disk of a point, for clients that block on each read.
 pub(super) struct ServedDisk {
     root: Root,
     pub(super) sector_size: Option<u32>,
-    /// Where it is read now.
+    /// The current reader, which `read_with` replaces.
     disk: RwLock<Arc<PointDisk>>,
     asking: Option<Arc<Asking>>,
     plans: Mutex<Plans>,
     fetches: Arc<Semaphore>,
-    /// Where the trace of the last boot is.
+    /// The file with the trace of the last boot.
     trace: Option<PathBuf>,
 }
 
 impl ServedDisk {
-    /// Begins to fetch what the last boot needed, if there is a trace of it. `asking`: somebody may know of other keys and stores.
+    /// Starts prefetching along the last boot's trace, if there is one. `asking` can request other keys and stores.
     pub(super) async fn new(
         reader: Arc<VaultReader>,
         root: Root,
@@ -90,13 +89,13 @@ impl ServedDisk {
         Arc::clone(&self.disk.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads the same disk from here on in another way. Clients that wait notice it at their next try.
+    /// Switches to another reader. Waiting clients use it on their next retry.
     pub(super) fn read_with(&self, reader: Arc<VaultReader>) {
         let disk = Arc::new(PointDisk::new(reader, self.root));
         *self.disk.write().unwrap_or_else(PoisonError::into_inner) = disk;
     }
 
-    /// Fetches something beside whatever else is going on.
+    /// Prefetches a range in the background.
     fn fetch(&self, range: Range<u64>) {
         let range = range.start..range.end.min(self.root.size);
         let mut at = range.start;
@@ -105,7 +104,7 @@ impl ServedDisk {
             let (disk, fetches, part) = (self.disk(), Arc::clone(&self.fetches), at..end);
             let fetching = async move {
                 let _permit = fetches.acquire().await;
-                // Whoever reads it hears of the error.
+                // A client that reads this range gets the error itself.
                 if let Err(error) = disk.fetch(part).await {
                     tracing::debug!(error = chain(&error), "could not fetch a part of the disk ahead");
                 }
@@ -115,14 +114,14 @@ impl ServedDisk {
         }
     }
 
-    /// Notes a read, and begins to fetch what comes after it.
+    /// Records a read, and starts the prefetches that follow from it.
     fn note(&self, read: &Range<u64>) {
         let (fetch, trace) = {
             let mut plans = lock(&self.plans);
             let plans = &mut *plans;
             let noted = plans.ahead.note(read);
             let mut fetch = vec![noted.fetch];
-            // A copy of the disk tells nothing of a boot.
+            // Reads of a disk copy do not belong in the boot trace.
             let is_copy = plans.recording.is_copy(read) || noted.is_copy;
             if !is_copy {
                 fetch.extend(plans.replay.note(read));
@@ -141,7 +140,7 @@ impl ServedDisk {
         }
     }
 
-    /// Keeps what a boot has read, for the next one.
+    /// Saves the boot trace for the next boot.
     fn keep(&self, trace: Vec<u8>) -> impl Future<Output = ()> + Send + use<> {
         let path = self.trace.clone();
         async move {
@@ -152,7 +151,7 @@ impl ServedDisk {
         }
     }
 
-    /// Nobody reads the disk here any more. A machine that starts at once may have all of its data before its boot counts as over, so the trace is kept now.
+    /// Saves the trace when the export ends. With instant recovery, the VM may have all its data before its boot counts as over.
     pub(super) async fn close(&self) {
         let trace = {
             let mut plans = lock(&self.plans);
@@ -166,8 +165,8 @@ impl ServedDisk {
 }
 
 impl ServedDisk {
-    /// Reads until it is done. A machine may run on the disk, and an I/O error would harm its file systems. So only damage is one. Everything else may pass: the
-    /// store is away, or the vault has got other keys or stores.
+    /// Retries a read until it succeeds, because an I/O error would harm the file systems of a VM on this disk. Only damage is an error.
+    /// Other failures may pass: the store is offline, or the vault has new keys or stores.
     async fn patiently<T, F>(&self, read: impl Fn(Arc<PointDisk>) -> F) -> Result<T, ExportError>
     where
         F: Future<Output = tresor_storage::Result<T>>,
@@ -198,7 +197,7 @@ impl ServedDisk {
 async fn is_lasting(disk: &PointDisk, error: &tresor_storage::Error) -> bool {
     match error.kind() {
         Kind::Corrupt | Kind::Unsupported => true,
-        // If the whole vault is missing, somebody has unmounted its disk.
+        // If the vault's header is missing too, the store's disk was unmounted.
         Kind::Missing => disk.vault().backend.length(names::HEADER).await.is_ok(),
         _ => false,
     }

@@ -1,4 +1,4 @@
-//! Serves a point in the process that wants it, for as long as that runs.
+//! Exports a point from the calling process, for as long as that process runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,12 +19,11 @@ use crate::nbd::server::{Listener, Server};
 use crate::processes::Processes;
 use crate::qemu::PrivateFolder;
 
-/// The name of a socket in a folder of its own.
+/// The socket's name in a private directory.
 const SOCKET: &str = "nbd";
 
-/// A point that clients of this host can read. Its socket goes when this is dropped.
+/// A point exported to clients on this host. Dropping it removes the socket.
 pub struct Here {
-    /// Where they find its disks.
     pub disks: Vec<Served>,
     point: PointId,
     opened: Vec<Arc<ServedDisk>>,
@@ -33,7 +32,7 @@ pub struct Here {
     _socket: Socket,
 }
 
-/// A path that goes when this is dropped.
+/// A socket path that is removed on drop.
 struct Socket {
     path: PathBuf,
     _folder: Option<PrivateFolder>,
@@ -41,17 +40,14 @@ struct Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // Nobody listens there any more, and the next one who wants to may take it away.
+        // Ignore errors: the next `bind` replaces a stale socket.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
 impl Here {
-    /// Opens the disks of a point that are named, or all. `socket` is where clients connect; none: in a new folder that only this user may enter. The folder `traces`
-    /// has what machines read when they boot, and need not be there.
-    ///
-    /// # Errors
-    /// When the point has no such disk, or something else is at `socket`.
+    /// Opens the named disks of a point, or all. Without `socket`, listens in a new directory that only this user may enter.
+    /// The directory `traces` holds boot traces, and need not exist. Fails if the point has no such disk, or something else is at `socket`.
     pub async fn open(
         vault: &Arc<Vault>,
         point: &Manifest,
@@ -81,11 +77,8 @@ impl Here {
         })
     }
 
-    /// Serves until `stop`. `job` keeps the point for this, and has the folder of the home's worker with it. Other processes of the home then see that the job goes on,
-    /// and can end it.
-    ///
-    /// # Errors
-    /// When that folder cannot be used.
+    /// Serves until `stop`. `job` is the job that keeps the point for this export, with the directory of the home's worker.
+    /// Other processes of the home then see that the job is running, and can end it.
     pub async fn serve(self, job: Option<(JobId, &Path)>, stop: CancellationToken) -> Result<(), WorkerError> {
         let opened = self.opened;
         let serving = self.server.run(Listener::Unix(self.listener), stop.clone());

@@ -1,7 +1,7 @@
-//! Serves disks of recovery points over NBD, to machines, copies and people.
+//! Exports disks of recovery points over NBD, to VMs, copy tools and users.
 //!
-//! `disk` is what clients read. It fetches what they will read next (`ahead`), and what a machine has read at its last boot (`trace`). [`process`] is the program
-//! that serves for a worker, as it is ordered (`orders`), and goes on without it. `client` is the worker's end. What the process cannot know it asks the worker (`asking`).
+//! `disk` serves reads. It prefetches sequentially (`ahead`) and along the VM's last boot (`trace`). [`process`] is the export process.
+//! It gets its `orders` from a worker, and outlives that worker. `client` is the worker's end, and `asking` has the process's requests to the worker.
 
 mod ahead;
 pub mod asking;
@@ -26,28 +26,25 @@ use asking::Asking;
 use disk::ServedDisk;
 pub use here::Here;
 
-/// Memory for opened frames of a point. A boot of Debian takes half of it.
+/// Cache size for a point's decoded frames. A boot of Debian takes half of it.
 const ROOM: usize = 256 << 20;
-/// The same where this process is the only one who connects clients.
+/// The cache size when this process starts all clients itself.
 const OWN_ROOM: usize = 128 << 20;
 
-/// A disk that clients can read.
+/// An exported disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Served {
-    /// Its name in the point.
     pub name: String,
-    /// Its bytes.
     pub size: u64,
-    /// Where clients find it, as an NBD URI.
+    /// An NBD URI.
     pub address: String,
 }
 
 /// Where clients connect.
 #[derive(Debug, Clone, Copy)]
 pub enum At<'a> {
-    /// A Unix socket of this host.
     Socket(&'a Path),
-    /// A port for connections with TLS, of a host that may have a name or a number.
+    /// A host name or IP address, and a port for TLS connections.
     Port(&'a str, u16),
 }
 
@@ -66,7 +63,7 @@ impl At<'_> {
     }
 }
 
-/// Text for a part of a URI.
+/// Percent-encodes a part of a URI.
 fn escaped(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for byte in bytes {
@@ -78,10 +75,7 @@ fn escaped(bytes: &[u8]) -> String {
     text
 }
 
-/// What clients find where the disks of a point are served: those that are named, or all.
-///
-/// # Errors
-/// When the point has no disk of such a name.
+/// Describes the exports of the named disks of a point, or of all. Fails if the point has no such disk.
 pub fn served(point: &Manifest, names: &[String], at: At<'_>) -> tresor_storage::Result<Vec<Served>> {
     let disks = choose_disks(point, names)?.into_iter();
     let served = disks.map(|disk| Served {
@@ -92,16 +86,13 @@ pub fn served(point: &Manifest, names: &[String], at: At<'_>) -> tresor_storage:
     Ok(served.collect())
 }
 
-/// Reads a vault here and there. With `asking`, a worker is asked where pieces are that nothing in the vault leads to.
+/// A reader for random access. With `asking`, a worker locates the pieces that no hint or redirect reaches.
 fn reader(vault: &Arc<Vault>, asking: Option<&Arc<Asking>>) -> Arc<VaultReader> {
     let index: Option<Arc<dyn ChunkIndex>> = asking.map(|asking| Arc::clone(asking) as _);
     Arc::new(VaultReader::with_room(Arc::clone(vault), index, ROOM))
 }
 
-/// Opens disks of a point for clients. The folder `traces` has what machines read when they boot, and need not be there.
-///
-/// # Errors
-/// As for [`served`].
+/// Opens the disks that [`served`] selects. The directory `traces` holds boot traces, and need not exist.
 async fn open(
     vault: &Arc<Vault>,
     point: &Manifest,
@@ -110,7 +101,7 @@ async fn open(
     asking: Option<&Arc<Asking>>,
 ) -> tresor_storage::Result<(Server, Vec<Arc<ServedDisk>>)> {
     let reader = reader(vault, asking);
-    // A client would wait for each piece that is looked for where it was.
+    // List the redirects now. Otherwise a client would wait while each moved piece is first tried at its old location.
     reader.moves().list().await;
     let (mut exports, mut disks) = (Vec::new(), Vec::new());
     for disk in choose_disks(point, names)? {
@@ -123,14 +114,14 @@ async fn open(
     Ok((Server::new(exports, ServerLimits::default()), disks))
 }
 
-/// Keeps what machines have read of disks that are served no more.
+/// Saves the boot traces of disks whose export ends.
 async fn close(disks: &[Arc<ServedDisk>]) {
     for disk in disks {
         disk.close().await;
     }
 }
 
-/// All disks of a point, in their order, for clients that this process starts itself. They wait while the store is away.
+/// All disks of a point, in order, for clients that this process starts itself. Reads block while the store is offline.
 pub async fn disks(reader: &VaultReader, point: &Manifest) -> Vec<Arc<dyn Exported>> {
     let reader = Arc::new(reader.another_with_room(OWN_ROOM));
     let mut disks: Vec<Arc<dyn Exported>> = Vec::with_capacity(point.disks.len());

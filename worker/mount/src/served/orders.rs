@@ -1,14 +1,14 @@
-//! What a worker tells the process that serves a point for it.
+//! The startup message from a worker to its export process.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId};
 
-/// Said once, over a socket. The secret in it is never on a disk, and in no log.
+/// Sent once, over a socket. Its secret is never written to a disk or a log.
 #[derive(Serialize, Deserialize)]
 pub struct Orders {
-    /// The socket at which the process listens to its worker, in a folder of its own.
+    /// The process's control socket, in a directory of its own.
     pub words: PathBuf,
     pub vault: VaultId,
     pub access: Access,
@@ -16,26 +16,26 @@ pub struct Orders {
     pub point: PointId,
     /// The BLAKE3 of its manifest.
     pub manifest: [u8; 32],
-    /// The names of the disks; none: all.
+    /// The names of the disks. Empty: all.
     pub disks: Vec<String>,
-    /// What machines read when they boot.
+    /// The directory of boot traces.
     pub traces: PathBuf,
     pub listen: Listen,
 }
 
-/// How a vault is opened.
+/// The stores and the secret that open a vault.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Access {
-    /// The numbers and URLs of its stores, in the order in which they are asked.
+    /// The numbers and URLs of its stores, in the order in which they are tried.
     pub stores: Vec<(u16, String)>,
-    /// The number of the main one.
+    /// The number of the main store.
     pub main: u16,
     /// The secret of one of its key slots.
     pub secret: [u8; 32],
 }
 
 impl Access {
-    /// The URL of the main store, for people.
+    /// The URL of the main store, for messages.
     pub fn url(&self) -> &str {
         let main = self.stores.iter().find(|(number, _)| *number == self.main);
         main.map_or("", |(_, url)| url)
@@ -45,12 +45,12 @@ impl Access {
 /// Where clients connect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Listen {
-    /// At this socket. With a group, its members may connect, too.
+    /// A Unix socket. Members of `group` may connect, too.
     Socket { path: PathBuf, group: Option<u32> },
-    /// At a port of this host, which others call so. They show a certificate of the cluster.
+    /// A TCP port. Clients reach this host as `host`, and show a certificate of the cluster.
     Tls {
         host: String,
-        /// The folder with the worker's identity, which is renewed there.
+        /// The directory with the worker's identity, which is renewed in place.
         identity: PathBuf,
     },
 }
@@ -61,5 +61,5 @@ impl Listen {
     }
 }
 
-/// What the process answers: where the disks are, or why it does not begin.
+/// The process's reply: the exported disks, or why it cannot start.
 pub type Answer = Result<Vec<super::Served>, String>;

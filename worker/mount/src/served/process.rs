@@ -1,7 +1,7 @@
-//! The process that serves a point for a job of a worker, and goes on without that worker: a machine may run on what it serves.
+//! The export process. It serves a point for a worker's job, and outlives the worker, because a VM may run on the export.
 //!
-//! ◆ It ends when a worker tells it to, or the system does. That nobody speaks to it means nothing: the worker is being updated, or the whole cluster is away. As long as the
-//! folder of the process has the note that something needs the point, it does not end for a worker either.
+//! ◆ It ends when a worker or the system tells it to. Silence means nothing: the worker is being upgraded, or the whole cluster is offline.
+//! While its directory has the note that something needs the point, it also refuses a worker's order to end.
 
 use std::fs::Permissions;
 use std::io;
@@ -43,32 +43,32 @@ use crate::objects::Objects;
 use crate::processes::{Word, need_in};
 use crate::revoked::Revoked;
 
-/// How long a worker may take to say what is wanted.
+/// Timeout for the worker's orders.
 const ORDERS_MAX: Duration = Duration::from_secs(20);
-/// The port that NBD has.
+/// NBD's standard port.
 const PORT: u16 = 10809;
-/// How often the process looks at the files of its worker. They are small, and a removed worker is refused only after a look.
+/// How often the process rereads its worker's files. They are small, and a removed worker is refused only after a reread.
 const LOOK: Duration = Duration::from_secs(10);
-/// How long to wait after the system could not accept a connection.
+/// Pause after a failed `accept`.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often to try to take a folder that another process has, and the pause between the tries.
+/// Retries, and the pause between them, to lock a directory that another process holds.
 const LOCK_TRIES: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
-/// How soon the vault is opened again if that failed with its present keys and stores, and then at most how long later.
+/// Backoff for reopening the vault with its current keys and stores.
 const PAUSES: Pauses = Pauses {
     first: Duration::from_secs(5),
     longest: Duration::from_secs(10 * 60),
 };
-/// The file of the process's folder that has the numbers of removed workers.
+/// The file in the process's directory that has the ids of removed workers.
 pub const REMOVED: &str = "removed";
 
-/// What clients are served.
+/// The running export.
 struct Open {
     disks: Vec<Served>,
     server: Server,
 }
 
-/// What the orders of a worker lead to.
+/// The result of carrying out a worker's orders.
 struct Begun {
     open: Open,
     disks: Vec<Arc<ServedDisk>>,
@@ -76,7 +76,7 @@ struct Begun {
     trusted: Option<Trusted>,
 }
 
-/// What handshakes go by.
+/// The identity and the revocations for TLS handshakes.
 struct Trusted {
     identity: SharedIdentity,
     folder: PathBuf,
@@ -84,23 +84,19 @@ struct Trusted {
     removed: PathBuf,
 }
 
-/// A process, as its workers speak to it.
+/// The process's state, shared with its connections to workers.
 pub(super) struct Process {
-    /// Its folder, which says whether something needs the point.
+    /// The process's directory, which says whether something needs the point.
     room: PathBuf,
-    /// Somebody has ended it.
+    /// Cancelled to end the process.
     over: CancellationToken,
     open: watch::Sender<Option<Open>>,
-    /// What it asks its workers.
     asking: Arc<Asking>,
-    /// How the vault is opened, as a later worker has said.
+    /// Newer keys and stores, from a later worker.
     access: watch::Sender<Option<Access>>,
 }
 
-/// Takes its orders from the worker at the other end of `stream`, and serves. Returns when it was told to end, when it could not begin, or with `stop`.
-///
-/// # Errors
-/// When nobody gives orders.
+/// Reads orders from the worker behind `stream`, and serves. Returns when told to end, when it cannot start, or on `stop`. Fails if no orders arrive.
 pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: CancellationToken) -> io::Result<()> {
     let (reader, mut writer) = stream.into_split();
     let mut reader = BufReader::new(reader);
@@ -109,7 +105,7 @@ pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: Cancellation
         return Ok(());
     };
     let room = durable::folder_of(&orders.words);
-    // ◆ Before anything else: without this socket, a worker would take the process for a dead one, and remove its folder.
+    // ◆ Bind the control socket first. Without it, a worker would consider the process dead, and remove its directory.
     let (_lock, words) = match take_soon(room, &orders.words).await {
         Ok(taken) => taken,
         Err(error) => {
@@ -127,7 +123,7 @@ pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: Cancellation
             Ok(begun) => Answer::Ok(begun.open.disks.clone()),
             Err(error) => Answer::Err(chain(&**error)),
         };
-        // The worker may be gone. The next one asks.
+        // The worker may be gone. The next worker asks again.
         let _ = lines::write(&mut writer, &answer).await;
         let Ok(Begun {
             open,
@@ -143,7 +139,7 @@ pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: Cancellation
         process.serves(open.disks, open.server);
         tracing::info!(point = %orders.point, "serving a point");
         let talks = async {
-            // The process goes on when this worker goes.
+            // The process continues after this worker disconnects.
             let _ = process.talk(&mut reader, &mut writer).await;
             std::future::pending::<()>().await;
         };
@@ -163,7 +159,7 @@ pub async fn run(stream: UnixStream, stores: Arc<dyn Stores>, stop: Cancellation
     Ok(())
 }
 
-/// Opens the vault anew whenever a worker says how, and has the disks read so.
+/// Reopens the vault whenever a worker sends new access, and switches the disks to it.
 async fn renew(
     orders: &Orders,
     stores: &dyn Stores,
@@ -175,7 +171,7 @@ async fn renew(
             continue;
         };
         let mut backoff = Backoff::new(PAUSES);
-        // Another worker may say something else meanwhile.
+        // Stop retrying when another worker sends newer access.
         while !access.has_changed().unwrap_or(true) {
             match open_point(orders, &now, stores).await {
                 Ok((vault, _)) => {
@@ -183,7 +179,7 @@ async fn renew(
                     disks.iter().for_each(|disk| disk.read_with(Arc::clone(&reader)));
                     break;
                 }
-                // Those that were there may still do.
+                // The previous keys and stores may still work.
                 Err(error) => tracing::warn!(
                     error = chain(&*error),
                     "could not open the vault with its present keys and stores; trying again later"
@@ -194,7 +190,7 @@ async fn renew(
     }
 }
 
-/// As [`take`]. The process that had the folder before may have been killed a moment ago.
+/// Like [`take`], with retries: the directory's previous process may have been killed a moment ago.
 async fn take_soon(room: &Path, words: &Path) -> io::Result<(Lock, UnixListener)> {
     for _ in 0..LOCK_TRIES {
         match take(room, words) {
@@ -205,18 +201,15 @@ async fn take_soon(room: &Path, words: &Path) -> io::Result<(Lock, UnixListener)
     take(room, words)
 }
 
-/// Takes the folder of a process, and the socket at which that listens to workers.
+/// Locks a process's directory, and binds its control socket.
 pub(super) fn take(room: &Path, words: &Path) -> io::Result<(Lock, UnixListener)> {
     let lock = Lock::take(room)?.ok_or(io::ErrorKind::AddrInUse)?;
     Ok((lock, bind(words, None)?))
 }
 
-/// Listens at a socket, in place of one whose process has died. With a group, its members may connect, too.
-///
-/// # Errors
-/// Also when anything else is there: it stays.
+/// Binds a socket, replacing a stale one. Members of `group` may connect, too. Anything else at `path` stays, and is an error.
 pub(super) fn bind(path: &Path, group: Option<u32>) -> io::Result<UnixListener> {
-    // Only a socket that nobody listens at refuses a connection in this way.
+    // Only a socket without a listener refuses a connection in this way.
     let left = std::os::unix::net::UnixStream::connect(path);
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_socket && left.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
@@ -227,7 +220,7 @@ pub(super) fn bind(path: &Path, group: Option<u32>) -> io::Result<UnixListener> 
     let shared = group.map(|_| std::os::unix::fs::chown(path, None, group));
     match shared {
         Some(Ok(())) => std::fs::set_permissions(path, Permissions::from_mode(0o660))?,
-        // libvirt may run machines as this user.
+        // Only warn: libvirt may run VMs as this user.
         Some(Err(error)) => {
             tracing::warn!(socket = %path.display(), %error, "only this user can connect to the point, and not the group of QEMU");
         }
@@ -309,7 +302,7 @@ async fn of_folder(folder: &Path) -> Result<Option<Identity>, Failed> {
     Ok(blocking(move || Identity::load(&folder)).await?)
 }
 
-/// Keeps what handshakes go by as the worker has it.
+/// Periodically reloads the worker's identity and revocations.
 async fn keep(trusted: Option<Trusted>) {
     let Some(trusted) = trusted else {
         return std::future::pending().await;
@@ -323,7 +316,6 @@ async fn keep(trusted: Option<Trusted>) {
 }
 
 impl Process {
-    /// One that has this folder, and ends with `over`.
     pub(super) fn new(room: &Path, over: CancellationToken) -> Self {
         Self {
             room: room.to_owned(),
@@ -334,7 +326,7 @@ impl Process {
         }
     }
 
-    /// It serves from now on.
+    /// Publishes the running export to workers.
     pub(super) fn serves(&self, disks: Vec<Served>, server: Server) {
         self.open.send_replace(Some(Open { disks, server }));
     }
@@ -371,7 +363,7 @@ impl Process {
                     Err(_) => Vec::new(),
                 };
                 lines::write(&mut writer, &Answer::Ok(disks)).await?;
-                // The system closes this connection with the process. So the worker hears of the end, however it comes.
+                // The system closes this connection when the process exits, so the worker always notices the exit.
                 return self.talk(&mut reader, &mut writer).await;
             }
             Word::End | Word::EndIfUnused => {
@@ -389,7 +381,7 @@ impl Process {
         Ok(())
     }
 
-    /// Asks a worker whatever comes up, and hears what it says, until it goes.
+    /// Exchanges requests and answers with a worker until it disconnects.
     async fn talk(
         &self,
         reader: &mut (impl AsyncBufRead + Unpin),
@@ -410,7 +402,7 @@ impl Process {
         }
     }
 
-    /// Waits until no worker can find this process any more, and nobody uses it. A worker that is stopped while the process begins may have removed its folder.
+    /// Waits until the process has neither clients nor a directory. A worker stopped during the process's start may have removed the directory.
     async fn forgotten(&self) {
         while self.is_used() || self.room.exists() {
             tokio::time::sleep(LOOK).await;

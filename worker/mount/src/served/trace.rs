@@ -1,6 +1,6 @@
-//! What a machine reads when it boots, so that the next boot need not wait for it.
+//! Records which parts of a disk a VM reads while it boots, so that the next boot can prefetch them.
 //!
-//! A trace has the places on the disk in the order in which they were read. So it helps with every point of the disk.
+//! A trace lists disk offsets in the order of their first read, so it works for every point of the disk.
 //!
 //! ```text
 //! trace    "TRESORTRACE" · version u8 (1) · the numbers of parts, u32 each, little endian
@@ -17,15 +17,15 @@ use tresor_vocabulary::ids::{ItemId, hex};
 
 /// Bytes of a part.
 const PART: u64 = 64 << 10;
-/// Parts of a trace: half a gigabyte, and 32 KiB in the file. A boot of Debian reads a tenth of that.
+/// Most parts in a trace: half a gigabyte of disk, and 32 KiB in the file. A boot of Debian reads a tenth of that.
 const PARTS_MAX: usize = 8192;
-/// Fewer are no boot.
+/// A shorter trace is not from a boot.
 const PARTS_MIN: usize = 64;
-/// A boot is over then.
+/// A boot counts as over after this time.
 const BOOT_TIME: Duration = Duration::from_secs(180);
-/// Whoever reads so much at once copies the disk. Of 100 reads of a boot, 99 are shorter, and long ones are fetched ahead anyway.
+/// A read of this size belongs to a disk copy. 99% of a boot's reads are shorter, and read-ahead covers long ones anyway.
 const COPIED: u64 = 256 << 10;
-/// Parts that are fetched before the machine reads them. More would drive each other out of memory.
+/// Parts prefetched ahead of the VM. More would evict each other from the cache.
 const LEAD: usize = 512;
 const MAGIC: &[u8] = b"TRESORTRACE\x01";
 
@@ -34,28 +34,26 @@ fn parts(range: &Range<u64>) -> Range<u32> {
     (range.start / PART) as u32..range.end.div_ceil(PART) as u32
 }
 
-/// Where the trace of an item's disk is.
 pub(super) fn path(folder: &Path, item: ItemId, disk: &str) -> PathBuf {
-    // Names of disks are people's, and may have any character.
+    // Users choose disk names, so these may have any character.
     folder.join(format!("{item}-{}", hex(&disk.as_bytes()[..disk.len().min(64)])))
 }
 
-/// Writes down what is read first.
+/// Records the first reads of a disk.
 #[derive(Debug, Default)]
 pub(super) struct Recording {
     parts: Vec<u32>,
     seen: BTreeSet<u32>,
-    /// Where the last read of a copy has ended.
+    /// Where the copy's last read ended.
     copied: u64,
     is_complete: bool,
 }
 
 impl Recording {
-    /// Whether a read is part of a copy of the disk, and tells nothing of a boot. The data of a machine that starts at once are copied while it boots, over the same
-    /// connection.
+    /// Whether a read belongs to a disk copy rather than to the boot. Instant recovery copies the disk while the VM boots, over the same connection.
     ///
-    /// QEMU copies 512 KiB at once, from the beginning to the end of the disk. It leaves out what the guest has read, because that is in the image then. So its shorter
-    /// reads begin at the next part that nobody has read.
+    /// QEMU copies 512 KiB at once, from the start of the disk to its end. It skips what the guest has read, which is already in the image.
+    /// So its shorter reads begin at the next unread part.
     pub(super) fn is_copy(&mut self, read: &Range<u64>) -> bool {
         let is_long = read.end - read.start >= COPIED;
         let goes_on = || {
@@ -70,7 +68,6 @@ impl Recording {
         is_copy
     }
 
-    /// Notes what a boot reads.
     pub(super) fn note(&mut self, read: &Range<u64>) {
         for part in parts(read) {
             if !self.is_complete && self.parts.len() < PARTS_MAX && self.seen.insert(part) {
@@ -79,7 +76,8 @@ impl Recording {
         }
     }
 
-    /// The trace, once: when the boot is over, so long after its first read. None: it goes on, or it was no boot. `earlier` is what the boot before has read.
+    /// Returns the trace once, when the boot is over. None: the boot continues, or it was no boot.
+    /// `since` is the time since the first read, and `earlier` is the previous boot's trace.
     pub(super) fn finish(&mut self, since: Duration, earlier: &Replay) -> Option<Vec<u8>> {
         let is_over = since >= BOOT_TIME || self.parts.len() == PARTS_MAX;
         if !is_over || std::mem::replace(&mut self.is_complete, true) {
@@ -88,13 +86,13 @@ impl Recording {
         self.encode(earlier)
     }
 
-    /// The same before the boot is over, because nobody reads any more.
+    /// Like `finish`, when the export ends before the boot is over.
     pub(super) fn cut_short(&mut self, earlier: &Replay) -> Option<Vec<u8>> {
         self.finish(BOOT_TIME, earlier)
     }
 
-    /// A machine that starts at once may read only its first parts here, because its image soon has the others. So parts that only the earlier boot has read follow, until
-    /// the trace is as long as that one.
+    /// With instant recovery, a VM may read only its first parts here, because its image soon has the others.
+    /// So parts that only the previous boot read are appended, up to the previous trace's length.
     fn encode(&self, earlier: &Replay) -> Option<Vec<u8>> {
         let length = self.parts.len().max(earlier.parts.len());
         let rest = earlier.parts.iter().filter(|part| !self.seen.contains(*part));
@@ -104,7 +102,6 @@ impl Recording {
     }
 }
 
-/// Keeps a trace in place of an earlier one.
 pub(super) fn save(path: &Path, trace: &[u8]) -> io::Result<()> {
     if let Some(folder) = path.parent() {
         durable::make_folder(folder)?;
@@ -112,18 +109,18 @@ pub(super) fn save(path: &Path, trace: &[u8]) -> io::Result<()> {
     durable::replace(path, trace)
 }
 
-/// Follows a machine along the trace of an earlier boot.
+/// Prefetches along the trace of an earlier boot.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     parts: Vec<u32>,
-    /// The place of each part in the trace.
+    /// The index of each part in the trace.
     places: HashMap<u32, usize>,
-    /// All up to here was fetched.
+    /// The number of parts prefetched so far.
     fetched: usize,
 }
 
 impl Replay {
-    /// Reads a trace. Without one, or with one that makes no sense, there is nothing to follow.
+    /// Reads a trace. A missing or invalid file gives an empty trace.
     pub(super) fn load(path: &Path) -> Self {
         std::fs::read(path)
             .map(|bytes| Self::decode(&bytes))
@@ -150,7 +147,7 @@ impl Replay {
     pub(super) fn note(&mut self, read: &Range<u64>) -> Vec<Range<u64>> {
         let place = parts(read).filter_map(|part| self.places.get(&part).copied()).max();
         match place {
-            // A few at a time would cost as much as many.
+            // Prefetch in batches: a few parts cost as much as many.
             Some(place) if place + LEAD >= self.fetched + LEAD / 8 => self.up_to(place + LEAD),
             _ => Vec::new(),
         }

@@ -1,7 +1,7 @@
-//! A read-only server of the NBD protocol, for disks of recovery points.
+//! A read-only NBD server for disks of recovery points.
 //!
-//! `wire` has the bytes, `negotiation` agrees with a client on an export, and `session` answers its requests. Clients are foreign: each has bounded memory and
-//! time, and harms no other one. Over a network, a connection is a client only when it has shown a certificate (`newcomers`). Nothing can be changed here.
+//! `wire` has the encoding, `negotiation` selects an export, and `session` answers requests. Clients are untrusted: each has bounded memory and time.
+//! No client can harm another. A network connection counts as a client only after it has shown a certificate (`newcomers`).
 
 mod negotiation;
 mod newcomers;
@@ -32,30 +32,28 @@ use crate::blocking::lock;
 use negotiation::Agreed;
 use newcomers::{Newcomers, Place};
 
-/// Segments of an export whose damage was told. More of them are not worth a line each.
+/// Most damaged segments of an export that are logged.
 const TOLD_MAX: usize = 1000;
-/// How long to wait after the system could not accept a connection: it is out of file descriptors or memory.
+/// Pause after a failed `accept`, which means that the system is out of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the system may keep for a client of this host: the more, the less often both sides take turns.
+/// Socket send buffer for a local client. A larger one needs fewer context switches.
 const SEND_BUFFER: usize = 1 << 20;
 
-/// Why a disk cannot be read at some place.
 pub type ExportError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Some bytes of a disk.
+/// A part of a read's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Piece {
-    /// As they are; they may be zeros.
+    /// Literal bytes, which may be zeros.
     Data(Bytes),
-    /// So many zeros.
+    /// This many zeros.
     Hole(u64),
 }
 
-/// A part of a disk that is a hole as a whole, or has data.
+/// An extent that is all hole or all data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stretch {
-    /// In bytes.
     pub length: u64,
     /// It reads as zeros, and nothing is stored for it.
     pub is_hole: bool,
@@ -64,7 +62,7 @@ pub struct Stretch {
 /// A disk as clients read it.
 #[async_trait]
 pub trait Exported: Send + Sync + 'static {
-    /// Its bytes. They do not change.
+    /// The size in bytes, which never changes.
     fn size(&self) -> u64;
 
     /// Bytes of a logical sector as its guest sees it, if known.
@@ -72,23 +70,21 @@ pub trait Exported: Send + Sync + 'static {
         None
     }
 
-    /// Reads exactly so many bytes. They are on the disk.
+    /// Reads exactly `length` bytes. The range lies within the disk.
     async fn read(&self, offset: u64, length: u64) -> Result<Vec<Piece>, ExportError>;
 
     /// Which parts of a range have data.
     async fn stretches(&self, range: Range<u64>) -> Result<Vec<Stretch>, ExportError>;
 }
 
-/// A disk under a name.
 pub struct Export {
     name: String,
     disk: Arc<dyn Exported>,
-    /// Segments that could not be read, as far as that was told.
+    /// Unreadable segments that were already logged.
     told: Mutex<BTreeSet<u64>>,
 }
 
 impl Export {
-    /// Gives a disk a name.
     pub fn new(name: impl Into<String>, disk: Arc<dyn Exported>) -> Self {
         Self {
             name: name.into(),
@@ -97,7 +93,7 @@ impl Export {
         }
     }
 
-    /// Tells once what cannot be read at some place. A guest asks for it again and again.
+    /// Logs a read error once per segment, because a guest keeps retrying.
     fn complains(&self, offset: u64, error: &ExportError) {
         let mut told = lock(&self.told);
         if told.len() < TOLD_MAX && told.insert(offset / SEGMENT) {
@@ -111,26 +107,24 @@ impl Export {
     }
 }
 
-/// Where clients come from.
 pub enum Listener {
-    /// This host. Who may open the socket may read the disks.
+    /// Local clients. Anyone who may open the socket may read the disks.
     Unix(UnixListener),
-    /// Elsewhere. They show a certificate of the cluster.
+    /// Remote clients, which show a certificate of the cluster.
     Tls(TcpListener, Upgrade),
 }
 
-/// What clients may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServerLimits {
-    /// Clients at a time. More are closed at once.
+    /// Concurrent clients. Further connections are closed at once.
     pub clients: usize,
-    /// Connections over a network that have not shown a certificate yet. One more takes the place of another one.
+    /// Network connections that have not shown a certificate yet. A further one evicts one of them.
     pub newcomers: usize,
-    /// Requests of a client at a time.
+    /// Concurrent requests per client.
     pub requests: usize,
-    /// Bytes that a client reads at a time. A larger read waits until it is the only one.
+    /// Bytes in flight per client. A larger read waits until it is the only one.
     pub bytes: u32,
-    /// How long a client may take to choose an export. Later it has all the time that it wants: it may run a machine, on a host that is slow for a while.
+    /// Timeout for choosing an export. Afterwards there is no timeout: the client may run a VM on a host that stalls for a while.
     pub handshake_time: Duration,
 }
 
@@ -147,7 +141,6 @@ impl Default for ServerLimits {
     }
 }
 
-/// Serves some disks.
 #[derive(Clone)]
 pub struct Server {
     exports: Arc<Vec<Export>>,
@@ -157,7 +150,6 @@ pub struct Server {
 }
 
 impl Server {
-    /// Prepares to serve.
     pub fn new(exports: Vec<Export>, limits: ServerLimits) -> Self {
         Self {
             exports: Arc::new(exports),
@@ -167,12 +159,12 @@ impl Server {
         }
     }
 
-    /// How many clients are connected. Whoever has not shown a certificate yet is none.
+    /// The number of connected clients, without connections that have not shown a certificate yet.
     pub fn clients(&self) -> usize {
         self.limits.clients - self.room.available_permits()
     }
 
-    /// Accepts clients until `stop` says so. Then all of them are gone.
+    /// Accepts clients until `stop`, and then disconnects them all.
     pub async fn run(&self, listener: Listener, stop: CancellationToken) {
         let mut sessions = JoinSet::new();
         loop {
@@ -198,7 +190,7 @@ impl Server {
         match listener {
             Listener::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
-                // The system gives at most what it allows, and a socket works without it.
+                // Best effort: the system caps the size, and the socket works without it.
                 let _ = rustix::net::sockopt::set_socket_send_buffer_size(&stream, SEND_BUFFER);
                 if let Some(permit) = self.admit() {
                     let session = async move {
@@ -211,7 +203,7 @@ impl Server {
             Listener::Tls(listener, upgrade) => {
                 let (stream, address) = listener.accept().await?;
                 let (upgrade, place) = (upgrade.clone(), self.newcomers.enter(address.ip()));
-                // A socket that does not know these works without them.
+                // Best effort: the socket works without these options.
                 let _ = stream.set_nodelay(true);
                 let _ = rustix::net::sockopt::set_socket_keepalive(&stream, true);
                 let session = async move { server.session_over_tls(stream, &upgrade, place, &stop).await };
@@ -257,7 +249,7 @@ impl Server {
             }
         });
         let encrypted = tokio::select! {
-            // Whoever has shown a certificate comes in, even if its place is lost at this moment.
+            // A finished handshake wins over a simultaneous eviction.
             biased;
             encrypted = handshake => encrypted?,
             () = place.lost() => {
@@ -266,7 +258,7 @@ impl Server {
             }
         };
         let Some(mut stream) = encrypted else { return Ok(()) };
-        // ◆ Only from here on it is a client: whoever is not of the cluster takes no place from those who are.
+        // ◆ Take a client permit only after authentication, so that outsiders cannot use up the permits of cluster members.
         drop(place);
         let Some(_permit) = self.admit() else { return Ok(()) };
         let agreed = self
@@ -296,7 +288,7 @@ async fn ended(session: impl Future<Output = io::Result<()>>) {
     }
 }
 
-/// Gives bytes to every parser of the server, and then to a whole negotiation, as a client could send them. For fuzzing; no part of the interface.
+/// Feeds bytes to every parser of client messages, and then to a whole negotiation. For fuzzing only.
 #[doc(hidden)]
 pub fn parse_foreign(bytes: &[u8]) {
     let _ = wire::client_flags(bytes);
@@ -320,7 +312,7 @@ pub fn parse_foreign(bytes: &[u8]) {
     }
 }
 
-/// A disk without a byte.
+/// An empty disk.
 struct Nothing;
 
 #[async_trait]

@@ -1,40 +1,38 @@
-//! Agrees with a client on an export. Pure: options go in, and answers come out.
+//! Negotiates an export with a client. Pure: options go in, and answers come out.
 
 use super::Export;
 use super::wire::{self, ClientOption, Malformed, OptionAnswer};
 
-/// What a client chose, and what it understands.
+/// The export and the features that a client has negotiated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Chosen {
-    /// Which export.
+    /// The index of the export.
     pub(super) export: usize,
-    /// Replies come in chunks.
+    /// The client gets structured replies.
     pub(super) is_structured: bool,
-    /// It may ask where holes are.
+    /// The client may request block status.
     pub(super) tells_holes: bool,
 }
 
-/// How the options end.
+/// The outcome of the negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Agreed {
     /// Requests follow.
     Export(Chosen),
     /// A TLS handshake follows, and then all options again.
     StartTls,
-    /// It goes.
+    /// The client aborts.
     Nothing,
 }
 
-/// What was said so far.
 pub(super) struct Negotiation<'a> {
     exports: &'a [Export],
-    /// Nothing is told before TLS has begun.
+    /// The server reveals nothing before TLS has begun.
     needs_tls: bool,
-    /// TLS has begun.
     has_tls: bool,
     has_no_zeroes: bool,
     is_structured: bool,
-    /// The export whose holes it wants to hear of.
+    /// The export for which the client has selected `base:allocation`.
     holes_of: Option<usize>,
 }
 
@@ -50,7 +48,7 @@ impl<'a> Negotiation<'a> {
         }
     }
 
-    /// After the TLS handshake. Whoever knows TLS wants no zeros.
+    /// Restarts after the TLS handshake. A client that knows TLS wants no zero padding.
     pub(super) fn within_tls(exports: &'a [Export]) -> Self {
         Self {
             has_tls: true,
@@ -58,7 +56,7 @@ impl<'a> Negotiation<'a> {
         }
     }
 
-    /// The export of a name. Without a name it is the only one.
+    /// Finds an export by name. An empty name selects the export if there is only one.
     fn find(&self, name: &[u8]) -> Option<usize> {
         match name {
             [] if self.exports.len() == 1 => Some(0),
@@ -74,10 +72,7 @@ impl<'a> Negotiation<'a> {
         }
     }
 
-    /// Answers an option.
-    ///
-    /// # Errors
-    /// If the connection has to end.
+    /// Answers an option. An error ends the connection.
     pub(super) fn answer(
         &mut self,
         (number, option): (u32, ClientOption),

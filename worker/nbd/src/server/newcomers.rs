@@ -1,7 +1,7 @@
-//! Connections over a network that have not shown a certificate yet.
+//! Limits network connections that have not shown a certificate yet.
 //!
-//! Anybody who reaches the port can open them, and say nothing. So they have places of their own, and take none from clients. When all places are taken, the next
-//! connection gets the oldest place of the neighbour that has most: of an IPv4 address, or of an IPv6 network. So whoever opens many loses only their own.
+//! Anyone who reaches the port can open idle connections, so these have their own pool and take no client permits. A full pool evicts the oldest
+//! connection of the source (IPv4 address or IPv6 network) that has the most. So a source that floods the port evicts only its own connections.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::blocking::lock;
 
-/// The places.
+/// The pool of unauthenticated connections.
 pub(super) struct Newcomers {
     max: usize,
     taken: Mutex<Taken>,
@@ -25,7 +25,7 @@ struct Taken {
     places: BTreeMap<u64, (IpAddr, CancellationToken)>,
 }
 
-/// The place of a connection. It is free when this is dropped.
+/// A connection's entry in the pool, freed on drop.
 pub(super) struct Place {
     of: Arc<Newcomers>,
     number: u64,
@@ -33,7 +33,6 @@ pub(super) struct Place {
 }
 
 impl Newcomers {
-    /// So many places.
     pub(super) fn new(max: usize) -> Self {
         Self {
             max,
@@ -41,7 +40,7 @@ impl Newcomers {
         }
     }
 
-    /// Gives a connection a place. Another one may lose its own.
+    /// Adds a connection, which may evict another.
     pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> Place {
         let lost = CancellationToken::new();
         let mut taken = lock(&self.taken);
@@ -65,7 +64,7 @@ impl Newcomers {
 }
 
 impl Place {
-    /// Waits until another connection has the place.
+    /// Waits until this connection is evicted.
     pub(super) async fn lost(&self) {
         self.lost.cancelled().await;
     }
@@ -77,7 +76,7 @@ impl Drop for Place {
     }
 }
 
-/// Whose connection it is. One host has as many IPv6 addresses as it wants, in a network of 64 bits.
+/// The source of a connection. IPv6 counts by /64 network, because one host can use any number of addresses there.
 fn neighbour(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) >> 64 << 64).into(),
@@ -85,7 +84,7 @@ fn neighbour(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Who loses a place: the oldest connection of the neighbour that has most. Of several such neighbours, the one with the oldest connection.
+/// The connection to evict: the oldest of the source that has the most. On a tie, the source with the oldest connection loses.
 fn loser(places: &BTreeMap<u64, IpAddr>) -> Option<u64> {
     let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
     for from in places.values() {

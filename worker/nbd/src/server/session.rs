@@ -1,6 +1,6 @@
 //! Answers one client.
 //!
-//! Requests are answered side by side, and each client has bounds of its own. One that takes no answers, or is silent, costs nobody else anything.
+//! Requests are served concurrently, within per-client limits. A stalled or idle client does not affect the others.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -16,9 +16,9 @@ use super::negotiation::{Agreed, Chosen, Negotiation};
 use super::wire::{self, Command, Errno, Malformed, Request};
 use super::{Export, Piece, ServerLimits, Stretch};
 
-/// Heads of requests are read through this.
+/// Buffer for request headers.
 const READ_BUFFER: usize = 4 << 10;
-/// What an answer sends in place of a hole, if the client cannot be told of one.
+/// Fills holes in replies that cannot have hole chunks.
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
 
 impl From<Malformed> for io::Error {
@@ -27,10 +27,7 @@ impl From<Malformed> for io::Error {
     }
 }
 
-/// Speaks with a client until it has chosen an export, or goes. It is given no time here.
-///
-/// # Errors
-/// Those of the connection, and whatever is not the protocol.
+/// Negotiates until the client chooses an export or leaves. Has no timeout of its own.
 pub(super) async fn negotiate(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     exports: &[Export],
@@ -47,10 +44,7 @@ pub(super) async fn negotiate(
     .await
 }
 
-/// Goes on after TLS has begun: all that was said before does not count.
-///
-/// # Errors
-/// As for [`negotiate`].
+/// Restarts the negotiation after the TLS handshake, discarding all earlier options.
 pub(super) async fn negotiate_again(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     exports: &[Export],
@@ -78,7 +72,7 @@ async fn agree(
     }
 }
 
-/// The parts of an answer, which are sent as they are.
+/// The buffers of a reply, which are sent without copying.
 #[derive(Debug, Default)]
 struct Parts {
     parts: VecDeque<Bytes>,
@@ -142,10 +136,10 @@ impl Buf for Parts {
     }
 }
 
-/// Where the answers of a client go.
+/// The write side of a client's connection.
 struct Answers<W> {
     writer: tokio::sync::Mutex<W>,
-    /// The client went, or has to go: nothing more can be sent.
+    /// Cancelled when nothing more can be sent: the client has left, or must leave.
     is_over: CancellationToken,
 }
 
@@ -161,17 +155,14 @@ impl<W: AsyncWrite + Unpin> Answers<W> {
             () = self.is_over.cancelled() => return,
         };
         if let Err(error) = sent {
-            // Half an answer may have gone, so the next one would make no sense.
+            // Part of a reply may have been sent, so the stream is out of sync.
             tracing::debug!(%error, "an NBD client takes no more answers");
             self.is_over.cancel();
         }
     }
 }
 
-/// Answers requests until the client goes, or `stop` says so.
-///
-/// # Errors
-/// Those of the connection, and whatever is not the protocol.
+/// Serves requests until the client leaves, or until `stop`.
 pub(super) async fn serve<S>(
     stream: S,
     exports: &Arc<Vec<Export>>,
@@ -208,7 +199,7 @@ where
         };
         let request = match request {
             Ok(request) if request.command != Command::Disconnect => request,
-            // What it asked for before is still answered.
+            // Earlier requests are still answered.
             Ok(_) => break,
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Err(error) => return Err(error),
@@ -240,7 +231,7 @@ fn kib(bytes: u32) -> u32 {
     bytes.div_ceil(1 << 10)
 }
 
-/// Reads data that nobody writes anywhere.
+/// Reads and discards the payload of a write.
 async fn pass_over(reader: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<()> {
     let passed = tokio::io::copy(&mut reader.take(length.into()), &mut tokio::io::sink()).await?;
     match passed == u64::from(length) {
@@ -293,11 +284,10 @@ fn failed(chosen: Chosen, cookie: u64, error: Errno, why: &str) -> Bytes {
 fn extents(request: Request, stretches: &[Stretch]) -> Vec<(u32, bool)> {
     let most = if request.is_one { 1 } else { wire::EXTENTS_MAX };
     let some = stretches.iter().take(most);
-    // They are within a range of less than 4 GiB.
+    // The extents lie within a range of less than 4 GiB.
     some.map(|stretch| (stretch.length as u32, stretch.is_hole)).collect()
 }
 
-/// The answer to a read.
 fn read(chosen: Chosen, request: Request, pieces: Vec<Piece>) -> Parts {
     let Request {
         cookie, offset, length, ..
@@ -330,7 +320,7 @@ fn read(chosen: Chosen, request: Request, pieces: Vec<Piece>) -> Parts {
                 at += length;
             }
             Piece::Data(first) => {
-                // Neighbours go in one chunk, so that the client does little for each.
+                // Merge adjacent pieces into one chunk, to save the client's work per chunk.
                 let mut data = vec![first];
                 while let Some(Piece::Data(more)) = pieces.next_if(|next| matches!(next, Piece::Data(_))) {
                     data.push(more);

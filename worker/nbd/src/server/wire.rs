@@ -1,10 +1,10 @@
-//! The bytes of the NBD protocol, as a server reads and writes them. Pure.
+//! The server's side of the NBD wire format. Pure.
 //!
-//! The counterpart of the client's `wire`. Clients are foreign. Every length is checked before anything of that length is read or allocated.
+//! Clients are untrusted, so every length is checked before it is read or allocated.
 
 use bytes::{Buf as _, Bytes};
 
-/// `NBDMAGIC`, `IHAVEOPT`, and that this server knows the fixed newstyle and sends no useless zeros.
+/// `NBDMAGIC`, `IHAVEOPT`, and the flags `FIXED_NEWSTYLE` and `NO_ZEROES`.
 pub(super) const GREETING: &[u8; 18] = b"NBDMAGICIHAVEOPT\0\x03";
 const OPTION: u64 = 0x4948_4156_454f_5054;
 const OPTION_REPLY: u64 = 0x0003_e889_0455_65a9;
@@ -20,20 +20,20 @@ pub(super) const REQUEST_LENGTH: usize = 28;
 pub(super) const OPTION_DATA_MAX: u32 = 64 << 10;
 /// Longest string of the protocol.
 const STRING_MAX: usize = 4096;
-/// Largest read, and the largest write whose data this server passes over.
+/// Largest read, and the largest write whose payload this server discards.
 pub(super) const BLOCK_MAX: u32 = 32 << 20;
-/// Extents of one answer. Whoever wants to know more asks again.
+/// Most extents in one reply. A client asks again for the rest.
 pub(super) const EXTENTS_MAX: usize = 64 << 10;
-/// Bytes about which one answer tells.
+/// Most bytes that one block status reply covers.
 pub(super) const STATUS_MAX: u64 = 1 << 30;
 
 const BASE_ALLOCATION: &[u8] = b"base:allocation";
-/// The number of that context.
+/// The id of `base:allocation`.
 const CONTEXT: u32 = 1;
 /// Nothing is allocated, and it reads as zeros.
 const STATE_HOLE: u32 = 1 | 2;
 
-/// What a client does that the protocol does not know. Such a connection ends.
+/// A protocol violation by the client. It ends the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the client does not speak NBD: {0}")]
 pub(super) struct Malformed(pub(super) &'static str);
@@ -44,7 +44,7 @@ impl From<bytes::TryGetError> for Malformed {
     }
 }
 
-/// Reads a client's flags: whether it wants no zeros behind an answer to `EXPORT_NAME`.
+/// Parses a client's flags. Returns whether it wants no zero padding after the reply to `EXPORT_NAME`.
 pub(super) fn client_flags(mut bytes: &[u8]) -> Result<bool, Malformed> {
     match bytes.try_get_u32()? {
         flags @ 0..=3 => Ok(flags & 2 != 0),
@@ -66,7 +66,7 @@ pub(super) enum ClientOption {
     Unknown,
 }
 
-/// The head of an option: its number, what that means, and the length of its data.
+/// Parses an option header: its number, its meaning, and the length of its data.
 pub(super) fn option(mut bytes: &[u8]) -> Result<(u32, ClientOption, u32), Malformed> {
     if bytes.try_get_u64()? != OPTION {
         return Err(Malformed("an option does not start as one"));
@@ -103,7 +103,7 @@ fn string<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     Ok(string)
 }
 
-/// Data of `GO` and `INFO`: the export. What a client wants to know of it does not matter, since it hears all of it.
+/// Parses the export name from `GO` or `INFO`. Information requests are ignored, since the server always sends everything.
 pub(super) fn export(mut data: &[u8]) -> Result<&[u8], Malformed> {
     let name = string(&mut data)?;
     let count = usize::from(data.try_get_u16()?);
@@ -113,11 +113,11 @@ pub(super) fn export(mut data: &[u8]) -> Result<&[u8], Malformed> {
     }
 }
 
-/// Data of `LIST_META_CONTEXT` and `SET_META_CONTEXT`: the export, and whether the client wants to hear of holes.
+/// Parses `LIST_META_CONTEXT` or `SET_META_CONTEXT`: the export, and whether the client wants `base:allocation`.
 pub(super) fn contexts(mut data: &[u8], lists: bool) -> Result<(&[u8], bool), Malformed> {
     let name = string(&mut data)?;
     let count = data.try_get_u32()?;
-    // Who lists without a question asks for everything.
+    // A list request without queries asks for all contexts.
     let mut wants = lists && count == 0;
     for _ in 0..count {
         let query = string(&mut data)?;
@@ -150,7 +150,7 @@ pub(super) fn option_reply(option: u32, answer: OptionAnswer, data: &[u8], to: &
     to.extend_from_slice(data);
 }
 
-/// What an export can do: it is only read, everybody sees the same, and flushes do nothing. Only structured replies can have a read in one piece on demand.
+/// Transmission flags: read-only, multi-connection, and a flush that does nothing. `DONT_FRAGMENT` needs structured replies.
 pub(super) fn flags(is_structured: bool) -> u16 {
     const HAS_FLAGS: u16 = 1;
     const READ_ONLY: u16 = 1 << 1;
@@ -168,7 +168,6 @@ pub(super) fn infos(size: u64, flags: u16) -> [Vec<u8>; 2] {
     [export, [&[0, 3], &sizes[..]].concat()]
 }
 
-/// The answer to `EXPORT_NAME`.
 pub(super) fn export_name_reply(size: u64, flags: u16, has_no_zeroes: bool) -> Vec<u8> {
     let zeroes: &[u8] = if has_no_zeroes { &[] } else { &[0; 124] };
     [&size.to_be_bytes()[..], &flags.to_be_bytes(), zeroes].concat()
@@ -187,7 +186,7 @@ pub(super) enum Command {
     Disconnect,
     Flush,
     BlockStatus,
-    /// It would change the disk.
+    /// A command without payload that would change the disk.
     Change,
     Unknown,
 }
@@ -195,9 +194,9 @@ pub(super) enum Command {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) command: Command,
-    /// A read is to be answered in one piece.
+    /// `NBD_CMD_FLAG_DF`: answer the read in one chunk.
     pub(super) is_whole: bool,
-    /// One extent is enough.
+    /// `NBD_CMD_FLAG_REQ_ONE`: one extent is enough.
     pub(super) is_one: bool,
     pub(super) cookie: u64,
     pub(super) offset: u64,
@@ -226,24 +225,21 @@ pub(super) fn request(mut bytes: &[u8]) -> Result<Request, Malformed> {
         offset: bytes.try_get_u64()?,
         length: bytes.try_get_u32()?,
     };
-    // Its data follow, and somebody has to read them.
+    // The payload follows, and the server would have to read it.
     if command == Command::Write && request.length > BLOCK_MAX {
         return Err(Malformed("a write is too long"));
     }
     Ok(request)
 }
 
-/// An error that a client hears.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Errno {
-    /// The disk cannot be changed.
     Permission = 1,
-    /// It cannot be read.
     Io = 5,
     Invalid = 22,
 }
 
-/// The head of a simple reply.
+/// The header of a simple reply.
 pub(super) fn simple(cookie: u64, error: Option<Errno>) -> Bytes {
     let error = error.map_or(0, |error| error as u32);
     [
@@ -264,7 +260,7 @@ pub(super) enum ChunkKind {
     Error = 0x8001,
 }
 
-/// The head of a chunk with so many bytes behind it.
+/// The header of a chunk with `length` bytes of payload.
 fn chunk(cookie: u64, kind: ChunkKind, is_last: bool, length: usize) -> Vec<u8> {
     let mut head = Vec::with_capacity(20 + 12);
     head.extend_from_slice(&STRUCTURED_REPLY.to_be_bytes());
@@ -275,12 +271,12 @@ fn chunk(cookie: u64, kind: ChunkKind, is_last: bool, length: usize) -> Vec<u8> 
     head
 }
 
-/// The last chunk of a reply, which says nothing more.
+/// The empty chunk that ends a reply.
 pub(super) fn done(cookie: u64) -> Bytes {
     chunk(cookie, ChunkKind::None, true, 0).into()
 }
 
-/// What comes before so many bytes of data.
+/// The header of a data chunk with `length` bytes.
 pub(super) fn data(cookie: u64, offset: u64, length: u64) -> Bytes {
     let mut head = chunk(cookie, ChunkKind::Data, false, 8 + length as usize);
     head.extend_from_slice(&offset.to_be_bytes());
@@ -294,7 +290,7 @@ pub(super) fn hole(cookie: u64, offset: u64, length: u64) -> Bytes {
     chunk.into()
 }
 
-/// Tells what is a hole: lengths, and whether each is one.
+/// A block status chunk. Each extent is a length, and whether it is a hole.
 pub(super) fn status(cookie: u64, extents: &[(u32, bool)]) -> Bytes {
     let mut status = chunk(cookie, ChunkKind::Status, true, 4 + 8 * extents.len());
     status.extend_from_slice(&CONTEXT.to_be_bytes());

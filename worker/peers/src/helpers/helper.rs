@@ -23,24 +23,24 @@ use crate::slots::{Routed, wire as slots};
 use crate::wire::some_id;
 use crate::wire::store::placed_of;
 
-/// How long nothing may be heard of a helper: it says how far it is every two seconds.
+/// Timeout between a helper's messages. It reports progress every two seconds.
 const SILENCE: Duration = Duration::from_secs(30);
-/// How long its first answer may take: it comes at once, but a connection may have to be made.
+/// Timeout for the first answer. It comes at once, but a connection may have to be made.
 const FIRST: Duration = Duration::from_secs(15);
 
-/// What is the same for all ranges of a backup.
+/// The context shared by all ranges of a backup.
 pub struct Ask {
     pub lease: LeaseId,
     pub limits: Arc<Limits>,
-    /// What the commit stands on.
+    /// Collects the slot grants on which the commit relies.
     pub routed: Routed,
-    /// Where all that the session puts is, in a vault with several stores.
+    /// Tracks which stores have the session's objects, in a vault with several stores.
     pub copies: Option<Arc<Copies>>,
     pub writer: (ClusterId, SessionId),
 }
 
 impl Ask {
-    /// Notes what a helper has put for the session.
+    /// Records where a helper has written for the session.
     fn join(&self, placed: Option<&v1::Placed>) -> Result<(), HelperError> {
         let Some(copies) = &self.copies else { return Ok(()) };
         let placed = placed.ok_or_else(|| failed("it does not say in which stores its packs are"))?;
@@ -73,7 +73,7 @@ fn failed(why: impl Into<String>) -> HelperError {
     HelperError::Failed(why.into())
 }
 
-/// The progress of a helper in a range. It is subtracted if the range fails, because whoever reads the range then reports it again.
+/// A helper's progress in a range. It is subtracted if the range fails, because the next reader of the range reports it again.
 struct Done<'p> {
     progress: &'p Progress,
     bytes: u64,
@@ -85,7 +85,7 @@ impl Done<'_> {
         self.progress.add_done(bytes);
     }
 
-    /// All of the range is done, for good.
+    /// Marks the whole range as done, so that drop subtracts nothing.
     fn end(mut self, length: u64) {
         self.progress.add_done(length.saturating_sub(self.bytes));
         self.bytes = 0;
@@ -98,8 +98,7 @@ impl Drop for Done<'_> {
     }
 }
 
-/// A job's own limit counts only for the worker with the job. So while there is one, that worker reads alone, and takes
-/// back the ranges of others.
+/// A job's own limit applies only on the job's worker. While such a limit exists, that worker reads alone and takes back the helpers' ranges.
 async fn unless_limited<T>(
     limits: &Limits,
     job: JobId,

@@ -1,21 +1,20 @@
-//! Reads ranges within this worker's shares of limits.
+//! Reads ranges within this worker's shares of bandwidth limits.
 //!
-//! A helper that waits keeps telling the other worker that it lives. So it must not wait for ever. If it gets no share,
-//! the worker with the lease should read the range, because that one has a share.
+//! A waiting helper keeps reporting progress, so it must not wait forever. If it gets no share, the lease holder, which has one, reads the range.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use tresor_storage::throttle::Pace;
 
-/// How long a range waits for its share. A new leader leaves shares unchanged for a whole lease, and then every worker needs a heartbeat. This is longer.
+/// How long a range waits for its share. This exceeds the lease period for which a new leader freezes shares, plus each worker's next heartbeat.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often it is looked.
+/// Polling interval.
 const LOOK: Duration = Duration::from_secs(1);
-/// How long to keep shares after a range. The next one of the same backup comes within moments, and would have to wait again.
+/// How long to keep shares after a range. The backup's next range arrives within moments, and would have to wait again.
 const NEXT: Duration = Duration::from_secs(2);
 
-/// Waits until a limit has let nothing through for too long.
+/// Returns when a limit has blocked all transfers for too long.
 pub(super) async fn stand_still(paces: &[Pace]) {
     let mut moved = Instant::now();
     while moved.elapsed() < PATIENCE {

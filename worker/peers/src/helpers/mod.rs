@@ -3,11 +3,11 @@
 //! ```text
 //! agent/work/backup ▸ backup/helpers: ranges from the end of each disk ▸ helper ▸ (gRPC, mutual TLS) ▸ service ▸ backup/helpers: run_range
 //! ```
-//! The worker with the lease makes the recipe, the manifest and the commit. A helper needs no lease. It writes under the
-//! session of the worker that asked, and slot owners refuse that session when the lease is over. It returns the slot
-//! owners' answers with its leaves. It opens the vault with keys that it has already, because it answers for slots.
+//! The lease holder makes the recipe, the manifest and the commit. A helper needs no lease: it writes under the requesting worker's session.
+//! Slot owners refuse that session when the lease is over. The helper returns the slot owners' answers with its leaves.
+//! It opens the vault with the keys that it already has as a slot owner.
 //!
-//! Read `permits` (who may work here), `service`, `helper`, then `wire`.
+//! Read `permits` (admission), `service`, `helper`, then `wire`.
 
 mod helper;
 mod limited;

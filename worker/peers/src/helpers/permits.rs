@@ -1,4 +1,4 @@
-//! Shares out the room for jobs and for ranges of other workers' jobs. Together they never exceed the permits, because each may need the memory of a job.
+//! Shares a worker's permits between its jobs and ranges of other workers' jobs. A range takes a permit because it may need a job's memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -18,19 +18,19 @@ struct State {
     is_closed: bool,
 }
 
-/// Who works here. Clones share it.
+/// The pool of permits. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Desk {
     state: Arc<Mutex<State>>,
     left: Arc<Notify>,
 }
 
-/// A place for one range; given back when it is dropped.
+/// The permit for one range, returned on drop.
 #[derive(Debug)]
 pub struct Seat {
     desk: Desk,
     number: u64,
-    /// Cancelled when the place is needed for a job, or the worker stops.
+    /// Cancelled when a job needs the permit, or the worker stops.
     pub cancel: CancellationToken,
 }
 
@@ -41,7 +41,7 @@ impl Desk {
         desk
     }
 
-    /// A place for a range; none when all are taken.
+    /// A permit for a range. None if all are taken.
     pub fn take(&self) -> Option<Seat> {
         let mut state = lock(&self.state);
         let taken = state.jobs as usize + state.ranges.len();
@@ -59,8 +59,8 @@ impl Desk {
         })
     }
 
-    /// Notes the number of running jobs. Jobs go first, because a lease was promised a place, and the other worker can
-    /// read a range itself. So the newest ranges stop.
+    /// Sets the number of running jobs, and cancels the newest ranges above the permits.
+    /// Jobs come first, because a lease was promised a permit, and the requesting worker can read a range itself.
     pub fn set_jobs(&self, jobs: u32) {
         let mut state = lock(&self.state);
         state.jobs = jobs;
@@ -74,12 +74,12 @@ impl Desk {
         u32::try_from(lock(&self.state).ranges.len()).unwrap_or(u32::MAX)
     }
 
-    /// Waits until a range has left its place.
+    /// Waits until a range has returned its permit.
     pub async fn left(&self) {
         self.left.notified().await;
     }
 
-    /// No range begins from now on, and those that are read end.
+    /// Refuses new ranges, and cancels the running ones.
     pub fn close(&self) {
         let mut state = lock(&self.state);
         state.is_closed = true;

@@ -30,9 +30,9 @@ use crate::slots::view::Views;
 use crate::slots::{Routed, StandsOn, Works};
 use crate::source;
 
-/// How often who asked is told how far the range is.
+/// Interval of progress reports to the caller.
 const TELL: Duration = Duration::from_secs(2);
-/// Pieces that wait for the wire.
+/// Most messages queued for sending.
 const PIECES: usize = 4;
 
 #[derive(Clone)]
@@ -57,7 +57,7 @@ impl Parts for RangeService {
         let span = tracing::info_span!("range", first = message.first, segments = message.count);
         tokio::spawn(
             async move {
-                // Stop reading when nobody listens.
+                // Stop reading when the caller disconnects.
                 let gone = to.clone();
                 let done = tokio::select! {
                     done = Box::pin(serve(&service, caller, message, &seat, &to)) => done,
@@ -104,7 +104,7 @@ async fn serve(
     Ok(())
 }
 
-/// Says how far it is, now and then, for ever.
+/// Reports progress periodically, forever.
 async fn tell(progress: Arc<Progress>, to: &Pieces) -> std::convert::Infallible {
     let mut before = ProgressSnapshot::default();
     loop {
@@ -135,7 +135,7 @@ async fn read(
     let Some(life) = view.life else {
         return Err(refused("retry", "this worker is not registered"));
     };
-    // ◆ Ask the coordinators which disk and which vault are allowed: the caller must have that lease, and the disk must be in it.
+    // ◆ Ask the coordinators which disk and vault are allowed: the caller must hold that lease, and the disk must be in it.
     let works = &service.works;
     let told = works.coordinator.lease_of(life, id, caller).await;
     let told = told.map_err(|error| failed(&error))?;

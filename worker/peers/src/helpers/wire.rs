@@ -16,7 +16,7 @@ use crate::wire::{id_of, store};
 
 /// Segments of one message.
 pub(super) const LEAVES: usize = 4096;
-/// Segments of one range: more than anybody asks for.
+/// Most segments of one range: more than any worker requests.
 pub(super) const SEGMENTS_MAX: u64 = 1 << 16;
 const PRINT: usize = 16;
 

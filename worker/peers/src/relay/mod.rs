@@ -1,9 +1,9 @@
-//! Passes objects on, where no worker reaches both stores between which a job copies.
+//! Relays objects between workers when no worker reaches both stores of a copy job.
 //!
 //! ```text
 //! agent/places: a store that this worker does not reach ▸ remote ▸ (gRPC, mutual TLS) ▸ service (a worker that reaches it) ▸ the store
 //! ```
-//! The worker with the lease reaches the store that it fills, and writes only there. Objects that it is passed are checked like all others that it copies.
+//! The lease holder reaches the target store, and writes only there. It verifies relayed objects like all others that it copies.
 
 mod remote;
 mod service;
@@ -20,10 +20,10 @@ use crate::slots::peers::TlsDial;
 
 pub(crate) use service::RelayService;
 
-/// How long nothing may come of an object. The other worker may have to wait for its share of a limit.
+/// Idle timeout for a relayed object. The relaying worker may have to wait for its share of a limit.
 const SILENCE: Duration = Duration::from_secs(600);
 
-/// The stores that others read for the job with this lease, by number.
+/// The stores, by number, that other workers relay for the job with this lease.
 pub fn relayed(dial: &TlsDial, lease: LeaseId, stores: &[VaultStore]) -> Vec<(u16, OpenStore)> {
     let config = StoreConfig {
         bounds: FlightBounds {
@@ -43,7 +43,7 @@ pub fn relayed(dial: &TlsDial, lease: LeaseId, stores: &[VaultStore]) -> Vec<(u1
     relayed.collect()
 }
 
-/// What the first piece of an object says.
+/// The values of `found` in an object's first message.
 mod found {
     pub(crate) const THERE: &str = "there";
     pub(crate) const MISSING: &str = "missing";

@@ -17,13 +17,13 @@ use super::found;
 use crate::port::LeaseId;
 use crate::wire::some_id;
 
-/// Workers that reach a store, for the job with a lease. Clones are the same.
+/// The workers that relay one store for a lease. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct RemoteRelay {
     lease: LeaseId,
     store: u16,
     ways: Arc<[Way]>,
-    /// The way that answered last.
+    /// The index of the worker that answered last.
     best: Arc<AtomicUsize>,
 }
 
@@ -43,7 +43,7 @@ fn carried<T>(message: T) -> Request<T> {
 }
 
 impl RemoteRelay {
-    /// `ways` are workers by name. None if there are none.
+    /// `ways` are the relaying workers, with their names. None if it is empty.
     pub(crate) fn new(lease: LeaseId, store: u16, ways: impl Iterator<Item = (String, Channel)>) -> Option<Self> {
         let ways = ways.map(|(worker, channel)| Way {
             worker,
@@ -93,7 +93,7 @@ impl RemoteRelay {
     }
 }
 
-/// The length that a first piece says, or why there is none.
+/// The object's length from its first message, or the error that the message reports.
 fn length_of(name: &str, wanted: &Wanted, first: &v1::ObjectPiece) -> Result<u64, BackendError> {
     match (first.found.as_str(), wanted) {
         (found::THERE, _) => Ok(first.length),
@@ -108,7 +108,7 @@ fn length_of(name: &str, wanted: &Wanted, first: &v1::ObjectPiece) -> Result<u64
 impl Relay for RemoteRelay {
     async fn read(&self, name: &str, wanted: Wanted) -> Result<Pieces, BackendError> {
         let (max, range) = match &wanted {
-            // 0 would mean the range.
+            // A `max` of 0 would request the range.
             Wanted::Whole(max) => ((*max).max(1) as u64, 0..0),
             Wanted::Range(range) => (0, range.clone()),
         };
@@ -174,7 +174,7 @@ fn listed(messages: Names, prefix: String) -> impl Stream<Item = Result<Listed, 
     names.try_flatten()
 }
 
-/// The next names, and what comes after them. ◆ A listing that was interrupted is an error, and not a short list.
+/// The next batch of names, and the rest of the stream. ◆ An interrupted listing is an error, not a short list.
 async fn more_names(
     messages: Option<Names>,
     prefix: String,

@@ -27,13 +27,13 @@ use crate::slots::Works;
 use crate::slots::view::Views;
 use crate::wire::id_of;
 
-/// For how long this worker believes what the coordinators said of a lease. Nothing is written, so a late answer does no harm.
+/// How long the coordinators' answer about a lease is cached. Nothing is written, so a stale answer does no harm.
 const BELIEVED: Duration = Duration::from_secs(30);
-/// Bytes of objects that are on their way to others: two packs.
+/// Most bytes of objects in flight to other workers: two packs.
 const ROOM: usize = 2 * PACK_MAX;
 /// Bytes of one message.
 const PIECE: usize = 1 << 20;
-/// Names of one message, and messages that wait for the wire.
+/// Names in one message, and most messages queued for sending.
 const NAMES: usize = 1000;
 const BATCHES: usize = 4;
 
@@ -49,7 +49,7 @@ pub(crate) struct RelayService {
     known: Arc<Mutex<BTreeMap<Lease, Known>>>,
 }
 
-/// The stores of a lease's vault that this worker can open, by number. Each has its URL in leases beside it.
+/// The stores of a lease's vault that this worker can open, by number, each with its URL as leases spell it.
 struct Known {
     since: Instant,
     stores: BTreeMap<u16, (String, OpenStore)>,
@@ -70,7 +70,7 @@ impl RelayService {
         }
     }
 
-    /// The store that a request is about, within this worker's limits, and the name.
+    /// The requested store, throttled by this worker's limits, and the object's name.
     async fn store(&self, caller: WorkerId, asked: Option<v1::ObjectRequest>) -> Result<(OpenStore, String), Status> {
         let asked = asked.unwrap_or_default();
         let id = id_of(asked.lease).ok_or_else(|| refused("invalid", "it names no lease"))?;
@@ -96,7 +96,7 @@ impl RelayService {
         known.get(&lease)?.stores.get(&number).cloned()
     }
 
-    /// ◆ Asks the coordinators which stores the lease is about: no worker makes another one read anything else.
+    /// ◆ Asks the coordinators which stores the lease covers, so that no worker can make another one read anything else.
     async fn ask(&self, lease: Lease) -> Result<(), Status> {
         let view = self.views.clone().latest();
         let life = view
@@ -122,7 +122,6 @@ impl RelayService {
         Ok(())
     }
 
-    /// Waits until there is room for so many bytes.
     async fn room_for(&self, bytes: u64) -> OwnedSemaphorePermit {
         let count = usize::try_from(bytes).unwrap_or(ROOM).clamp(1, ROOM);
         let permits = u32::try_from(count).expect("two packs have less than 4 GiB");
@@ -131,7 +130,7 @@ impl RelayService {
     }
 }
 
-/// What the caller is told in place of an object. ◆ Only what the store itself says is an answer, and everything else is a failure.
+/// Translates a read error for the caller. ◆ Only the store's own verdict is an answer; everything else is a failure.
 fn answer_of(error: &BackendError) -> Result<v1::ObjectPiece, Status> {
     let (found, length) = match error {
         BackendError::NotFound(..) => (found::MISSING, 0),
@@ -156,7 +155,7 @@ fn there(length: u64) -> v1::ObjectPiece {
 
 type Pieces = BoxStream<'static, Result<v1::ObjectPiece, Status>>;
 
-/// An object in pieces. Its room is free when the last one has left.
+/// Streams an object in messages, and releases its memory permit after the last one.
 fn pieces(bytes: Bytes, room: OwnedSemaphorePermit) -> Pieces {
     let first = there(bytes.len() as u64);
     let rest = stream::unfold((bytes, room), |(mut bytes, room)| async move {
@@ -175,7 +174,7 @@ fn pieces(bytes: Bytes, room: OwnedSemaphorePermit) -> Pieces {
 
 type Names = mpsc::Sender<Result<v1::ObjectNames, Status>>;
 
-/// Sends the names below a prefix, until nobody listens.
+/// Sends the names below a prefix, unless the caller disconnects.
 async fn send_names(store: &dyn Backend, prefix: &str, to: &Names) -> Result<(), BackendError> {
     let mut listed = store.list(prefix);
     let mut names = Vec::new();
@@ -248,7 +247,7 @@ impl Objects for RelayService {
         let (to, names) = mpsc::channel(BATCHES);
         tokio::spawn(async move {
             if let Err(error) = send_names(store.backend.as_ref(), &prefix, &to).await {
-                // Nobody may listen any more.
+                // The caller may have disconnected.
                 let _ = to.send(Err(failed(&error))).await;
             }
         });

@@ -1,4 +1,4 @@
-//! Gathers the questions of many segments to one owner into a few messages. A question that cannot go at once goes with all that came meanwhile.
+//! Batches the lookups of many segments for one owner. A lookup that must wait is sent together with all that arrive meanwhile.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use tresor_storage::index::Answer;
 
 use super::wire::{Asked, EPOCHS_MAX};
 
-/// Batches of one owner on their way at once: while one is answered the next one is read there.
+/// Batches in flight per owner, so that the owner reads the next one while it answers one.
 const IN_FLIGHT: usize = 4;
-/// Questions that wait; who asks more waits with them.
+/// Most queued lookups. Further callers block.
 const WAITING: usize = 64;
 
 type Answers = Vec<Option<Answer>>;
@@ -20,14 +20,14 @@ struct Question {
     answer: oneshot::Sender<Answers>,
 }
 
-/// Asks one owner. Its task ends when it is dropped.
+/// Batches lookups for one owner. Dropping it ends its task.
 #[derive(Clone)]
 pub(super) struct Batcher {
     questions: mpsc::Sender<Question>,
 }
 
 impl Batcher {
-    /// Gathers for `ask`, which answers as many ids as it is asked for, whatever happens.
+    /// Sends batches through `ask`, which must always return one answer per id.
     pub(super) fn new<F, R>(ask: F) -> Self
     where
         F: Fn(Vec<Asked>) -> R + Send + Sync + 'static,
@@ -62,7 +62,7 @@ where
         let permit = Arc::clone(&flight).acquire_owned().await.expect("never closed");
         let mut batch = vec![first];
         let mut count = batch[0].asked.len();
-        // These came while no permit was free.
+        // These arrived while no permit was free.
         while let Ok(question) = waiting.try_recv() {
             if count + question.asked.len() > INDEX_BATCH || !fits(&batch, &question) {
                 next = Some(question);
@@ -90,7 +90,7 @@ where
     }
 }
 
-/// Whether one message can name the grants of all.
+/// Whether one message can name the grants of `batch` and `question` together.
 fn fits(batch: &[Question], question: &Question) -> bool {
     let all = batch.iter().chain([question]).flat_map(|question| &question.asked);
     let mut epochs: Vec<u64> = all.map(|asked| asked.epoch).collect();

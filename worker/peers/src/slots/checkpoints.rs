@@ -1,4 +1,4 @@
-//! Writes checkpoints: now and then the worker saves its entries of a vault's slots in the store. So another worker can take the slots over quickly.
+//! Periodically saves this worker's slot entries in the store as checkpoints, so that another worker can take the slots over quickly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +13,9 @@ use tresor_vocabulary::ids::SessionId;
 
 use super::owner::OwnedVault;
 
-/// How often to look whether there is enough that is new.
+/// How often to check whether a checkpoint is due.
 pub(super) const EVERY: Duration = Duration::from_secs(600);
-/// By which share of its size a group must grow before its next checkpoint. So each entry is written about ten times in
-/// total, however large the group becomes.
+/// A group must grow by its size divided by this before its next checkpoint. So each entry is written about ten times, however large the group.
 const GROWTH_SHARE: u64 = 8;
 
 /// The checkpoints of one vault that this process wrote, or found.
@@ -25,7 +24,7 @@ pub(super) struct Checkpoints {
     cluster: ClusterId,
     part: PartId,
     number: u32,
-    /// Packs that the newest checkpoint of a group has, as far as this process knows.
+    /// The pack count of each group's newest checkpoint, as far as this process knows.
     packs: BTreeMap<u8, u64>,
 }
 
@@ -43,7 +42,7 @@ impl Checkpoints {
         }
     }
 
-    /// Writes what is due of `slots`, by the grants of `epoch` at the latest. Returns how many.
+    /// Writes the due checkpoints of `slots`, whose newest grant is `epoch`. Returns how many.
     pub(super) async fn write_due(
         &mut self,
         vault: &Arc<Vault>,

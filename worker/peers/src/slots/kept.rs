@@ -1,4 +1,4 @@
-//! Remembers which life of this worker last used its slot databases. The worker reports it when it registers, so that it keeps its data.
+//! Remembers which incarnation of this worker last used its slot databases. The worker reports it when it registers, so that it keeps its data.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -8,7 +8,7 @@ use crate::control::ControlError;
 use crate::files;
 use crate::port::Life;
 
-/// A file of a worker's folder: the life, written after every database of the folder has it that takes anything.
+/// A file with the incarnation. It is written only after every writable database in the directory has that incarnation.
 #[derive(Debug)]
 pub(crate) struct Kept {
     path: PathBuf,
@@ -16,7 +16,7 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    /// Reads it. What cannot be read is none: everything is then made anew.
+    /// Reads the file. An unreadable file counts as no incarnation, so all databases are rebuilt.
     pub(crate) fn open(folder: &Path) -> Self {
         let path = folder.join("life");
         let life = match files::read(&path) {
@@ -38,7 +38,7 @@ impl Kept {
         *lock(&self.life)
     }
 
-    /// From now on it is this one. Durable when this returns.
+    /// Durable when this returns.
     pub(crate) fn set(&self, life: Life) -> Result<(), ControlError> {
         files::replace(&self.path, life.to_string().as_bytes())?;
         *lock(&self.life) = Some(life);

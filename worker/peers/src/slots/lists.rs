@@ -1,5 +1,4 @@
-//! Shares lists of packs. After a wave of grants one owner makes the list, and the others fetch it. So the store is
-//! listed only once, however many slots moved.
+//! Shares pack listings. After a wave of grants, one owner lists the store and the others fetch the result, however many slots moved.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use tresor_vocabulary::ids::VaultId;
 /// How long to wait for another worker's list. Ten million packs take some minutes. After that the worker lists them itself.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// How long who asks waits for a list to be begun.
+/// How long a caller waits for a listing to start.
 const BEGINS: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
@@ -36,7 +35,7 @@ impl Default for Lists {
     }
 }
 
-/// A list being made. Dropped without one, nobody waits for it any more.
+/// A listing in progress. Dropping it unfinished releases its waiters.
 pub struct Making<'a> {
     lists: &'a Lists,
     vault: VaultId,
@@ -45,7 +44,7 @@ pub struct Making<'a> {
 }
 
 impl Lists {
-    /// Says that the list for a wave is being made.
+    /// Announces that the listing for a wave has started.
     pub fn begin(&self, vault: VaultId, wave: u64) -> Making<'_> {
         self.lists.send_modify(|lists| {
             lists.insert(vault, (wave, List::Making));
@@ -64,7 +63,7 @@ impl Lists {
         });
     }
 
-    /// The list of a wave or a later one; none if nobody makes one.
+    /// The listing of this wave or a later one. None if nobody makes one.
     pub async fn wait(&self, vault: VaultId, wave: u64) -> Option<Bytes> {
         let mut lists = self.lists.subscribe();
         // The worker that makes the list may hear of the grant at another time than the worker that asks.

@@ -27,7 +27,7 @@ use crate::slots::peer::SlotPeer;
 const EPOCH: u64 = 1;
 const SESSION: u64 = 1;
 
-/// An owner of slots that answers other workers.
+/// A slot owner that answers other workers.
 pub struct Answering {
     owner: SlotOwner,
     vault: VaultId,
@@ -37,7 +37,7 @@ pub struct Answering {
 }
 
 impl Answering {
-    /// Serves an index under an identity, on the runtime that this is called from.
+    /// Serves an index under an identity, on the caller's runtime.
     pub async fn start(
         index: RocksIndex,
         folder: &Path,
@@ -104,7 +104,7 @@ impl Answering {
         })
     }
 
-    /// Another worker of its cluster, whose connection is kept by the runtime that this is called from.
+    /// A client that acts as another worker of the cluster. Its connection runs on the caller's runtime.
     pub fn asked_by(&self, identity: &SharedIdentity) -> Result<Asking, String> {
         let dial = TlsDial {
             identity: identity.clone(),
@@ -117,7 +117,6 @@ impl Answering {
         })
     }
 
-    /// Ends it.
     pub async fn stop(mut self) {
         self.stop.cancel();
         while self.tasks.join_next().await.is_some() {}
@@ -132,7 +131,7 @@ pub struct Asking {
 }
 
 impl Asking {
-    /// Asks for ids of the owner's slots, 512 at most; answers how many of them it knows.
+    /// Looks up at most 512 ids of the owner's slots. Returns how many are known.
     pub async fn known(&self, ids: &[ChunkId]) -> Result<usize, String> {
         let asked = ids.iter().map(|id| Asked { id: *id, epoch: EPOCH }).collect();
         let answers = self.peer.lookup(self.vault, self.session, asked, 1).await;

@@ -5,9 +5,9 @@
 //!                                     └─▸ remote ▸ (gRPC, mutual TLS) ▸ service ▸ owner (another worker)
 //! coordinators ▸ watch ▸ view ▸ keeper: takes grants ▸ drops ▸ holds ▸ rebuilds from the store
 //! ```
-//! The log says who answers for a slot, and numbers each grant (`slot_map`). An answer is worth something only while its grant counts. A
-//! commit names the slots on which it relies, and the log refuses it if one of them was granted again. So an owner that is dead,
-//! cut off, paused or wrong costs duplicates or another question, but never data. Read `slot_map`, `owner`, `keeper`, then `router`.
+//! The log assigns each slot's owner, and numbers each grant (`slot_map`). An answer is valid only while its grant is.
+//! A commit names the slots on which it relies, and the log refuses it if one of them was granted again.
+//! So a dead, partitioned, paused or wrong owner costs duplicates or a retry, but never data. Read `slot_map`, `owner`, `keeper`, then `router`.
 
 mod batch;
 mod checkpoints;
@@ -73,29 +73,27 @@ use peers::{Peers, TlsDial};
 use revoked::Revoked;
 use view::{View, Views};
 
-/// How long a job waits to hear who answers for the index. It comes with the first answer of a coordinator.
+/// How long a job waits for the first slot map, which comes with a coordinator's first answer.
 const FIRST_MAP: Duration = Duration::from_secs(20);
 
-/// How a worker takes part.
 #[derive(Debug, Clone)]
 pub struct SlotsConfig {
-    /// Who it is.
     pub identity: SharedIdentity,
-    /// Where it answers for slots; none: it answers for none, and asks others.
+    /// Where the worker serves slots. None: it owns no slots, and only queries others.
     pub listen: Option<Listen>,
 }
 
-/// What slots have in common with jobs.
+/// The resources that slots share with jobs.
 #[derive(Clone)]
 pub struct Works {
     pub coordinator: Arc<dyn Coordinator>,
     pub vaults: Arc<Vaults>,
     pub desk: Desk,
-    /// How much of the machine the reading of a range uses.
+    /// How much of the host the reading of a range uses.
     pub effort: Effort,
 }
 
-/// What a worker has to do with the index in shares.
+/// A worker's part in the sharded index.
 pub struct Slots {
     views: Sender<View>,
     peers: Arc<Peers>,
@@ -105,13 +103,12 @@ pub struct Slots {
     serves: Option<String>,
     owner: Owner,
     works: Works,
-    /// What runs for the present life.
+    /// The task that follows the map for the current incarnation.
     watching: Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
 impl Slots {
-    /// Starts to answer for slots, if this worker does that, and to receive the map and the limits. The tasks are in `tasks`, and end with `stop`.
-    /// Its listener also offers `services`.
+    /// Starts serving slots, if configured, and receiving the map and the limits. The listener also offers `services`. The `tasks` end with `stop`.
     pub async fn start(
         config: &SlotsConfig,
         folder: &Path,
@@ -179,7 +176,7 @@ impl Slots {
         })
     }
 
-    /// Where it answers.
+    /// The address at which this worker serves slots.
     pub fn serves(&self) -> Option<&str> {
         self.serves.as_deref()
     }
@@ -194,12 +191,12 @@ impl Slots {
         self.serves.as_ref().map(|_| self.owner.numbers())
     }
 
-    /// The life to name when a new one registers.
+    /// The previous incarnation, which a new one names when it registers.
     pub fn kept_life(&self) -> Option<Life> {
         self.serves.as_ref().and_then(|_| self.kept.life())
     }
 
-    /// A life was registered: what concerns it is followed from now on.
+    /// Starts following the map and the limits for a newly registered incarnation.
     pub fn begin(&self, life: Life) {
         let (views, revoked) = (self.views.clone(), self.revoked.clone());
         let heard = move |update| watch::take(&views, &revoked, life, update);
@@ -211,16 +208,13 @@ impl Slots {
         *lock(&self.watching) = Some(AbortOnDropHandle::new(tokio::spawn(following)));
     }
 
-    /// The life is over.
+    /// Stops following, because the incarnation has ended.
     pub fn end(&self) {
         *lock(&self.watching) = None;
         self.views.send_modify(|view| view.life = None);
     }
 
-    /// The index of a vault, where workers answer for it; none while nobody does, and each keeps its own.
-    ///
-    /// # Errors
-    /// [`NoMap`] if no coordinator has said in time who answers.
+    /// The sharded index of a vault. None while no worker owns slots, and each uses its own index. Fails with [`NoMap`] if no map arrives in time.
     pub async fn routed(&self, vault: VaultId, cluster: ClusterId) -> Result<Option<Routed>, NoMap> {
         let mut receiver = self.views.subscribe();
         let heard = receiver.wait_for(|view| view.life.is_some());
@@ -232,7 +226,7 @@ impl Slots {
         Ok(Some(routed).filter(|_| !receiver.borrow().map.is_empty()))
     }
 
-    /// The index of a vault, for a reader who does not know yet who answers for it. It finds nothing before that is known, and says so.
+    /// The sharded index of a vault, without waiting for the map. Until the map arrives, the index finds nothing and says so.
     pub fn routed_later(&self, vault: VaultId, cluster: ClusterId) -> Routed {
         let views = Views::new(self.views.subscribe());
         Routed::new(vault, cluster, Arc::clone(&self.peers), views)

@@ -7,7 +7,7 @@ use tresor_storage::index::Answer;
 use super::peer::PeerError;
 use super::wire::Changed;
 
-/// Counted by the call, with all ids that it is about.
+/// Updated once per call, for all of its ids.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     held: AtomicU64,
@@ -19,7 +19,7 @@ pub(crate) struct Counts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Numbers {
     pub held: u64,
-    /// Shares of vaults' indexes that are incomplete.
+    /// Incomplete slots, summed over all vaults.
     pub filling: u64,
     pub answers: [(&'static str, u64); 4],
     pub inserts: [(&'static str, u64); 3],
@@ -27,7 +27,7 @@ pub struct Numbers {
     pub index: IndexNumbers,
 }
 
-/// What databases of chunk ids take, together.
+/// The total resource use of chunk index databases.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct IndexNumbers {
     pub open: u64,
@@ -39,7 +39,7 @@ pub struct IndexNumbers {
 }
 
 impl IndexNumbers {
-    /// Counts one more. Asks the database for what it knows by itself: no entry is read.
+    /// Adds one database, from its own statistics. No entry is read.
     pub fn count(&mut self, index: &tresor_storage::index::RocksIndex) {
         let memory = index.memory();
         self.add(&Self {
@@ -84,7 +84,7 @@ impl Counts {
         });
     }
 
-    /// Counts each of them at its place in `sums`; what was refused, as one call.
+    /// Adds each result to its counter in `sums`. A refused call counts once.
     fn note<T, const N: usize>(&self, sums: &[AtomicU64; N], all: &Result<Vec<T>, PeerError>, place: fn(&T) -> usize) {
         match all {
             Ok(all) => {

@@ -4,12 +4,12 @@
 //! 1. It answers for an id only under the grant that the caller named. Grants change only while no call is running.
 //!    Each call holds the read side of one lock until its database call has ended, even if the caller has gone
 //!    ([`Owner::run`]). A lookup that needs no other thread cannot stop half way.
-//! 2. ◆ It refuses sessions that were over in the newest map. Whatever they might still send belongs to no point that counts.
+//! 2. ◆ It refuses sessions that had ended in the newest map. Whatever they might still send belongs to no committed point.
 //! 3. ◆ A session inserts only entries of its own packs. So after a session is over, nothing from its packs is inserted from the next map on.
 //! 4. Acknowledged entries are synced. The database does that.
-//! 5. ◆ If it can keep nothing of a vault, it answers inserts as not kept, and nobody sends them again. That happens if the store is out
-//!    of reach or cannot be opened, or the disk is full. Before these slots count as complete, they are filled from a list of packs that was
-//!    made after the last such answer. If this cannot be noted for the next process, the answer says so, and the commit tells the log.
+//! 5. ◆ If it cannot store a vault's entries, it answers inserts as not kept, and nobody resends them. The store may be unreachable
+//!    or fail to open, or the disk may be full. Before these slots count as complete, they are refilled from a pack listing made
+//!    after the last such answer. If this cannot be recorded for the next process, the answer says so, and the commit tells the log.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +31,7 @@ use super::reservations::Reservations;
 use super::wire::{Asked, Changed};
 use crate::index::{LocalIndex, Taken};
 
-/// Calls under way at once, with those whose callers have gone: 64 inserts of a pack are some megabytes.
+/// Concurrent calls, including abandoned ones: 64 inserts of a pack take a few megabytes.
 const CALLS_MAX: usize = 64;
 
 pub struct OwnedVault {
@@ -51,26 +51,25 @@ impl OwnedVault {
         }
     }
 
-    /// Whether it was found damaged since it was opened. Its entries are unreadable then, and it must be made again.
+    /// Whether the database was found damaged since it was opened. Its entries are unreadable then, and it must be recreated.
     pub(crate) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Acquire)
     }
 
-    /// Takes note of what an error says of the database.
+    /// Marks the database as damaged if the error shows that.
     pub fn note(&self, error: &IndexError) {
         if matches!(error, IndexError::Stale(..) | IndexError::Malformed) {
             self.give_up();
         }
     }
 
-    /// Notes that the database failed at something, so that the keeper fills or makes it again. Returns whether the
-    /// next process would find this note.
+    /// Records a database failure, so that the keeper refills or recreates it. Returns whether the next process would find the record.
     pub async fn cannot(&self, error: &IndexError) -> bool {
         self.note(error);
         self.index.note_lack(error).await
     }
 
-    /// It is to be made anew.
+    /// Marks the database for recreation.
     pub fn give_up(&self) {
         self.is_damaged.store(true, Ordering::Release);
     }
@@ -88,7 +87,7 @@ impl OwnedVault {
     }
 }
 
-/// The answer to a question: the findings for these places, and none for the others.
+/// Spreads `found` over the positions `places` of `count` answers. The other answers are None.
 fn placed(count: usize, places: Vec<usize>, found: Vec<Answer>) -> Vec<Option<Answer>> {
     let mut answers = vec![None; count];
     for (place, answer) in places.into_iter().zip(found) {
@@ -97,14 +96,13 @@ fn placed(count: usize, places: Vec<usize>, found: Vec<Answer>) -> Vec<Option<An
     answers
 }
 
-/// What is held: the newest map, without the slots of others.
-/// Questions of an owner about the slots that it holds.
+/// Queries on an owner's held slots: the newest map, without the slots of other workers.
 trait HeldSlots {
-    /// The groups of slots of which this database has none that is not held.
+    /// The slot groups in which this database has only held slots.
     fn groups_within(&self, index: &LocalIndex) -> u64;
     /// Whether the slot of an id is held under the grant that was named.
     fn holds(&self, asked: &Asked) -> bool;
-    /// The ids whose slots are held, with their positions in the question.
+    /// The ids whose slots are held, with their positions in the request.
     fn held_of(&self, asked: &[Asked]) -> (Vec<usize>, Vec<ChunkId>);
 }
 
@@ -133,7 +131,7 @@ impl HeldSlots for SlotMap {
 pub struct Owner {
     held: Arc<RwLock<SlotMap>>,
     vaults: Arc<SyncRwLock<HashMap<VaultId, Arc<OwnedVault>>>>,
-    /// Vaults of which nothing can be kept, and whether that is written down.
+    /// Vaults that cannot store entries, and whether that gap is recorded.
     unkept: Arc<SyncRwLock<BTreeMap<VaultId, bool>>>,
     lists: Arc<super::lists::Lists>,
     calls: Arc<Semaphore>,
@@ -159,7 +157,7 @@ impl Owner {
         self.damage.notified().await;
     }
 
-    /// Takes what a map gives this worker; returns when no call under an earlier one is under way any more.
+    /// Installs this worker's grants from a map. Returns when no call under an earlier map is running.
     pub(crate) async fn install(&self, map: &SlotMap, mine: &[(u16, Grant)]) {
         let mut grants = vec![None; usize::from(SLOTS)];
         for (slot, grant) in mine {
@@ -174,7 +172,7 @@ impl Owner {
         };
     }
 
-    /// Holds these no more, and returns when no call about them is under way.
+    /// Releases these slots, and returns when no call about them is running.
     pub async fn release(&self, slots: &SlotSet) {
         let mut held = self.held.write().await;
         for slot in slots.iter() {
@@ -183,7 +181,7 @@ impl Owner {
         self.counts.set_held(held.grants.iter().flatten().count());
     }
 
-    /// What it answered, and what it has. Waits for no call.
+    /// Answer counts and index statistics. Waits for no call.
     pub fn numbers(&self) -> Numbers {
         let vaults: Vec<Arc<OwnedVault>> = {
             let vaults = self.vaults.read().unwrap_or_else(PoisonError::into_inner);
@@ -204,7 +202,7 @@ impl Owner {
         self.held.read().await.version
     }
 
-    /// Holds nothing any more: the life that held it is over.
+    /// Releases all slots, because their incarnation has ended.
     pub(crate) async fn release_all(&self) {
         self.held.write().await.grants.fill(None);
         self.counts.set_held(0);
@@ -218,12 +216,12 @@ impl Owner {
         self.vaults_mut().remove(&id)
     }
 
-    /// Sets the vaults of which nothing can be kept now. Each says whether a note about missing entries was written.
+    /// Sets the vaults that cannot store entries now, each with whether its gap was recorded.
     pub(crate) fn set_unkept(&self, vaults: BTreeMap<VaultId, bool>) {
         *self.unkept.write().unwrap_or_else(PoisonError::into_inner) = vaults;
     }
 
-    /// The answer to an insert into a vault of which nothing can be kept. None for all other vaults.
+    /// The answer to an insert into a vault that cannot store entries. None for all other vaults.
     async fn unkept(&self, vault: VaultId, entries: &[(Asked, Location)]) -> Option<Vec<Changed>> {
         let is_noted = {
             let unkept = self.unkept.read().unwrap_or_else(PoisonError::into_inner);
@@ -246,8 +244,7 @@ impl Owner {
         self.vaults.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers on this thread if the entries are in memory. None if they may not be, or if anything is wrong. Dropping
-    /// this leaves nothing running, because it only waits for the grants.
+    /// Answers on this thread if the entries are in memory. None if they may not be, or on any error. Cancel safe: it only waits for the grants.
     async fn look_up_at_once(
         &self,
         vault: VaultId,
@@ -346,7 +343,7 @@ where
     Ok(are_held.into_iter().map(of).collect())
 }
 
-/// Refuses places that are not in packs of the session.
+/// Refuses locations outside the session's own packs.
 fn check_own<'a>(session: IndexSession, mut places: impl Iterator<Item = &'a Location>) -> Result<(), PeerError> {
     let is_own = |writer: Writer| writer.cluster == session.cluster && writer.session == session.session;
     match places.find(|at| !is_own(at.pack.writer)) {
@@ -423,7 +420,7 @@ impl SlotPeer for Owner {
             let whole = vault.index.rocks().complete();
             let mut answers = vec![None; asked.len()];
             for ((place, id), at) in places.into_iter().zip(&ids).zip(found) {
-                // Where entries are still missing, nobody knows that there is none.
+                // An incomplete slot cannot prove that an id is absent.
                 let nothing = whole.contains(slot_of(id)).then_some(Answer::New);
                 answers[place] = at.map(Answer::Known).or(nothing);
             }

@@ -1,6 +1,7 @@
-//! Passes an archive on without the files that only Windows can read, and tells their names at its end.
+//! Filters out of an archive the files that only Windows can read, and reports their names at its end.
 //!
-//! The image has a link in place of each of them, and nobody may take that for the file. Headers wait until it is known what they begin. Contents pass as they are.
+//! The image shows each such file as a link, which must not be mistaken for the file. Headers are buffered until their member is known.
+//! Contents pass through unchanged.
 
 use std::collections::BTreeSet;
 
@@ -12,51 +13,51 @@ use super::super::wire::{ProtocolError, is_for_windows};
 use super::super::{Archived, FilesError};
 use super::{Archive, BLOCK, Kind, MORE_MAX, Piece, State};
 
-/// Files that are named.
+/// Most files that the report names.
 const NAMED_MAX: usize = 20;
-/// Names that are kept, bytes: a volume may have millions of such files. A second name for a file that was forgotten stays in the archive, and leads nowhere.
+/// Most bytes of remembered names: a volume may have millions of such files. A hard link to a forgotten name stays in the archive, dangling.
 const KEPT_MAX: usize = 16 << 20;
 /// Longest headers of one member.
 const HELD_MAX: usize = 2 * MORE_MAX;
-/// The file of an archive that tells what is missing there.
+/// The archive member that lists the missing files.
 const NOTE: &str = "files that are missing.txt";
 
-/// How whoever gets an archive learns that some files are missing.
+/// How the receiver of an archive learns that files are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in super::super) enum Telling {
     /// An error follows the complete archive.
     Error,
-    /// One more file of the archive says so: a browser throws away what ends with an error.
+    /// An extra member of the archive reports it, because a browser discards a download that ends with an error.
     Note,
 }
 
-/// An archive on its way.
+/// The state of the streaming filter.
 pub(in super::super) struct Sieve {
     archive: Archive,
-    /// The headers of the next member, as far as they have come.
+    /// The next member's headers, as received so far.
     held: BytesMut,
-    /// Bytes of contents that are still to pass.
+    /// Bytes of contents still to pass through.
     passing: u64,
-    /// How many files stay out, and the names of them.
+    /// The number of omitted files. `names` has their names.
     missing: u64,
     names: BTreeSet<Vec<u8>>,
     kept: usize,
-    /// All members have come.
+    /// All members have arrived.
     is_complete: bool,
 }
 
 impl Archive {
-    /// How many bytes have to come before more is known.
+    /// How many more bytes the parser needs to make progress.
     fn lacks(&self) -> usize {
         let wanted = match &self.state {
             State::More { length, .. } => length.next_multiple_of(BLOCK),
             _ => BLOCK,
         };
-        // What is there was not enough.
+        // The buffered bytes were not enough, so ask for at least one more.
         wanted.saturating_sub(self.buffer.len()).max(1)
     }
 
-    /// Leaves the contents of the last member out. Gives their length, with what fills them up.
+    /// Skips the contents of the last member. Returns their padded length.
     fn skip(&mut self) -> u64 {
         match std::mem::replace(&mut self.state, State::Header) {
             State::Map { left, .. } => left.next_multiple_of(BLOCK as u64),
@@ -79,10 +80,10 @@ impl Sieve {
         }
     }
 
-    /// Takes what came, and gives what goes on.
+    /// Consumes input, and returns the bytes to pass on.
     pub(in super::super) fn feed(&mut self, mut bytes: &[u8]) -> Result<Bytes, ProtocolError> {
         let mut passed = BytesMut::with_capacity(self.held.len() + bytes.len());
-        // What fills the archive up behind its end is of no use.
+        // Ignore the padding after the end of the archive.
         while !bytes.is_empty() && !self.is_complete {
             if self.passing > 0 {
                 let length = self.passing.min(bytes.len() as u64) as usize;
@@ -123,7 +124,7 @@ impl Sieve {
         }
     }
 
-    /// The names of what stayed out.
+    /// The names of the omitted files.
     fn left_out(&self) -> Option<String> {
         let plain = |name: &Vec<u8>| escaped(name.strip_prefix(b"./").unwrap_or(name));
         let names: Vec<String> = self.names.iter().take(NAMED_MAX).map(plain).collect();
@@ -135,7 +136,7 @@ impl Sieve {
         }
     }
 
-    /// The end of the archive, and what follows it. `failure`: how whoever made the archive ended. `now`: seconds since 1970.
+    /// The archive's trailer, and the error that follows it. `failure` is the producer's error. `now` is Unix time in seconds.
     fn finish(&self, failure: Option<FilesError>, telling: Telling, now: i64) -> (Vec<u8>, Option<FilesError>) {
         if !self.is_complete {
             let early = || FilesError::Incomplete(String::from("the archive ends early"));
@@ -162,7 +163,7 @@ impl Sieve {
     }
 }
 
-/// A file of text in an archive.
+/// Encodes a text file as an archive member.
 fn file(name: &str, text: &str, modified: i64) -> Vec<u8> {
     let mut file = vec![0; BLOCK];
     let mut put = |at: usize, text: &str| file[at..at + text.len()].copy_from_slice(text.as_bytes());
@@ -182,17 +183,16 @@ fn file(name: &str, text: &str, modified: i64) -> Vec<u8> {
     file
 }
 
-/// An archive that comes in.
 struct Coming {
     pieces: Archived,
     sieve: Sieve,
-    /// All has come. This error follows, if there is one.
+    /// Set once the input has ended, with the error to return, if any.
     end: Option<Option<FilesError>>,
 }
 
-/// The archive without what only Windows can read.
+/// The archive without the files that only Windows can read.
 ///
-/// Other files may be missing because nobody could open them. `telling` is about both. An archive that ends before its end always ends with an error.
+/// `telling` also covers files that could not be opened. A truncated archive always ends with an error.
 pub(in super::super) fn sieved(pieces: Archived, telling: Telling) -> Archived {
     let coming = Coming {
         pieces,

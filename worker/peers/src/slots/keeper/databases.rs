@@ -1,7 +1,7 @@
-//! Opens and closes the databases of claimed vaults, and knows to which life of the worker they belong.
+//! Opens and closes the databases of claimed vaults, and tracks which incarnation (`Life`) of the worker they belong to.
 //!
-//! ◆ While a vault is not open, or its database accepts nothing, inserts are answered as not kept. Before that, the worker notes that
-//! something is missing, where the next process finds it. The note is in the rows of the slots, or is a doubt about the whole database.
+//! ◆ While a vault is not open, or its database rejects writes, inserts are answered as not kept.
+//! Before that, the worker records the gap for the next process: in the slots' rows, or by marking the whole database as doubtful.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use crate::slots::checkpoints::Checkpoints;
 use crate::slots::owner::OwnedVault;
 use crate::vaults::{SlotVault, read_list};
 
-/// A claimed vault in its store, or why it cannot be had.
+/// A claimed vault, and the result of opening its store.
 type OpenedStore = (LeaseVault, ListedClaim, Result<SlotVault, JobError>);
 
 fn damage() -> IndexError {
@@ -36,7 +36,7 @@ fn no_space() -> IndexError {
 }
 
 impl Keeper {
-    /// Opens the databases of claimed vaults, and closes the others. Returns what could not be opened.
+    /// Opens the databases of claimed vaults, and closes the others. The inner result reports a vault that could not be opened.
     pub(super) async fn open_vaults(
         &mut self,
         life: Life,
@@ -98,7 +98,7 @@ impl Keeper {
         Ok(failed.map_or(Ok(()), Err))
     }
 
-    /// Has open databases go by the newest lists of packs. Those that cannot read theirs go by the list before.
+    /// Updates open databases to the newest pack lists. A database whose list cannot be read keeps the previous one.
     async fn follow_lists(&self, claimed: &BTreeMap<VaultId, LeaseVault>) -> Result<(), KeeperError> {
         let following = self.open.iter().filter_map(|(id, open)| {
             let lease = claimed.get(id)?;
@@ -119,7 +119,7 @@ impl Keeper {
         followed.into_iter().collect()
     }
 
-    /// The stores of claimed vaults whose databases are not open.
+    /// Opens the stores of claimed vaults whose databases are not open.
     async fn open_stores(&self, claimed: BTreeMap<VaultId, LeaseVault>) -> Vec<OpenedStore> {
         let wanted = claimed.into_iter().filter(|(id, _)| !self.open.contains_key(id));
         let opening = wanted.filter_map(|(_, lease)| {
@@ -135,8 +135,8 @@ impl Keeper {
         stream::iter(opening).buffered(OPENING_AT_ONCE).collect().await
     }
 
-    /// Closes damaged databases. They are made again when they are next opened, and their slots after that. Until then
-    /// this worker answers that it holds nothing. A database that was made again a moment ago stays closed for a while.
+    /// Closes damaged databases. They are recreated when next opened, and their slots are rebuilt after that.
+    /// Until then this worker answers that it holds nothing. A recently recreated database stays closed for a while.
     pub(super) async fn close_damaged(&mut self) {
         let now = Instant::now();
         let damaged = self.open.iter().filter(|(_, open)| open.owned.is_damaged());
@@ -144,7 +144,7 @@ impl Keeper {
         for id in damaged {
             let last = self.damaged.get(&id).copied();
             let is_early = last.is_some_and(|(last, stays)| now.duration_since(last) < stays);
-            // Write this first, or the next process would open the database as it is.
+            // Record the damage first, or the next process would open the database as it is.
             if is_early || !self.open[&id].owned.cannot(&damage()).await {
                 if !self.open[&id].is_shut {
                     self.shut(id, &damage()).await;
@@ -171,14 +171,14 @@ impl Keeper {
         let id = lease.id;
         let stamp = index::stamp(id, claim);
         let path = self.path(id);
-        // Believe what the last life left. An earlier life left an older copy.
+        // Trust only a database from the last incarnation. One from an earlier incarnation is a stale copy.
         let used_by = self.opened.get(&id).copied().unwrap_or(self.left_by);
         let list = read_list(&vault.vault, lease.lists.newest).await?;
         let opening = index::open_slots(&path, stamp, &vault.vault, list, used_by.map(|life| life.0));
         let (index, state) = Box::pin(opening).await?;
         let lists_alone = self.unkept.contains(&id);
         if lists_alone {
-            // Do this before the database belongs to this life.
+            // Do this before the database is assigned to this incarnation.
             index.refill().await.map_err(tresor_storage::Error::from)?;
         }
         let mut names = used_by.filter(|_| state == SlotsState::Kept);
@@ -186,7 +186,7 @@ impl Keeper {
             self.anew.insert(id, version);
         } else if let Some(life) = self.life {
             if let Err(error) = index.rocks().set_life(life.0).await {
-                // The database may name this life already, and inserts that arrive meanwhile are missing in it.
+                // The database may already name this incarnation, and it misses the inserts that arrive meanwhile.
                 if !index.note_lack(&error).await {
                     self.unnoted.insert(id);
                 }
@@ -223,10 +223,9 @@ impl Keeper {
         self.context.folder.join(id.to_string())
     }
 
-    /// Says of which vaults nothing can be kept.
+    /// Tells the owner which vaults cannot store entries.
     ///
-    /// ◆ If one of them works again, this has to say so after its slots are marked as incomplete, and before its packs
-    /// are listed.
+    /// ◆ When such a vault works again, call this after its slots are marked incomplete, and before its packs are listed.
     pub(super) async fn tell_unkept(&self) {
         let closed = self.unkept.iter().map(|id| (*id, !self.unnoted.contains(id)));
         let mut unkept: BTreeMap<VaultId, bool> = closed.collect();
@@ -236,8 +235,7 @@ impl Keeper {
         self.context.owner.set_unkept(unkept);
     }
 
-    /// Stops answering from a database that failed at something, until [`Self::refill`] or until it is made again.
-    /// Nobody waits for that, because inserts are answered as not kept.
+    /// Stops answering from a failed database, until [`Self::refill`] or until it is recreated. No caller waits: inserts are answered as not kept.
     pub(super) async fn shut(&mut self, id: VaultId, error: &IndexError) {
         let open = self.open.get_mut(&id).expect("it was just asked");
         open.owned.cannot(error).await;
@@ -249,7 +247,7 @@ impl Keeper {
         self.tell_unkept().await;
     }
 
-    /// Writes down that this life uses the databases: in each, and then beside them.
+    /// Records that this incarnation uses the databases: first in each database, then in the file beside them.
     pub(super) async fn adopt(&mut self, life: Life) {
         if self.life == Some(life) {
             return;
@@ -267,8 +265,8 @@ impl Keeper {
         self.note_life().await;
     }
 
-    /// ◆ If this cannot be written, the next process says that an earlier life used the databases last. Then the log starts
-    /// all slots again, and treats each database as an older copy. That costs reading the store, so it is tried again later.
+    /// ◆ If this write fails, the next process reports an earlier incarnation as the databases' last user.
+    /// The log then restarts all slots, and treats each database as a stale copy. That costs reading the store, so the write is retried later.
     pub(super) async fn note_life(&self) {
         let kept = Arc::clone(&self.context.kept);
         let Some(life) = self.life.filter(|life| kept.life() != Some(*life)) else {
@@ -279,7 +277,7 @@ impl Keeper {
         }
     }
 
-    /// Fills databases again that did not take something, if they do now. Those that are damaged wait until they may be made anew.
+    /// Refills databases that rejected writes, if they accept them again. Damaged ones wait until they may be recreated.
     pub(super) async fn refill(&mut self) {
         let life = self.life;
         for (id, open) in &mut self.open {
@@ -289,17 +287,17 @@ impl Keeper {
                 continue;
             }
             if !index.has_space().await {
-                // The little free space would fill up again at once. Perhaps there is room for the note now.
+                // The little free space would fill up again at once. It may be enough to record the gap now.
                 owned.cannot(&no_space()).await;
                 open.is_stuck = false;
                 continue;
             }
             if let Some(rebuild) = open.rebuild.take() {
-                // The list may be older than the missing entries, and must not say that everything is there.
+                // The rebuild's listing may predate the missing entries, so it must not mark the slots complete.
                 rebuild.end().await;
             }
             let again = async {
-                // A new database belongs to nobody yet.
+                // A recreated database belongs to no incarnation yet.
                 if let Some(life) = life.filter(|_| !self.anew.contains_key(id)) {
                     index.rocks().set_life(life.0).await?;
                     self.opened.insert(*id, Some(life));
@@ -336,10 +334,10 @@ impl Keeper {
 }
 
 impl Open {
-    /// Writes down that packs may be missing from here on. Returns whether that went well.
+    /// Records that packs may be missing from now on. Returns whether that succeeded.
     async fn lacks_from_here_on(&self) -> bool {
         if self.owned.is_damaged() {
-            // The doubt stays, so the database will be made again.
+            // The database stays marked as doubtful, so it will be recreated.
             return self.owned.cannot(&damage()).await;
         }
         match self.owned.index().refill().await {

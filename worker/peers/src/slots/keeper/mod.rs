@@ -1,20 +1,19 @@
-//! Follows the slot map. It accepts newly granted slots, makes their entries from the store, and gives up slots that moved away.
+//! Follows the slot map: accepts newly granted slots, rebuilds their entries from the store, and drops slots that moved away.
 //!
 //! Each step needs the one before:
 //! 1. Release slots whose data are no longer continuous. After that no call about them is running.
 //! 2. ◆ Drop their old entries durably. The database then says that they are incomplete.
 //! 3. Hold the new grants. From now on the worker answers for their ids, with `new` if the rebuild has not reached them yet.
-//! 4. Start the rebuild. Its list of packs is made after the grant, here or by another owner. So a pack is in the list, or it was
-//!    put later. In the second case its entries are inserted here, because its session learns of the grant, or its commit is refused.
+//! 4. Start the rebuild. Its pack listing is made after the grant, here or by another owner. So each pack is listed, or was written later.
+//!    A later pack's entries are inserted here, because its session either learns of the grant or has its commit refused.
 //!
-//! If a vault cannot be opened, or its database accepts nothing, the others do not wait for it. Its inserts are
-//! answered as not kept. When it works again, its slots are filled from a new list of packs.
+//! A vault that cannot be opened, or whose database rejects writes, does not delay the others. Its inserts are answered as not kept.
+//! When it works again, its slots are refilled from a new pack listing.
 //!
-//! ◆ If a database was made again, it answers nothing under the earlier grants. Sessions have inserted entries there that it
-//! does not have any more. So the worker asks the log to grant all slots again ([`VaultSource::renew`]). The slots of all
-//! vaults start empty then, because the log knows slots but no databases.
+//! ◆ A recreated database answers nothing under the earlier grants, because it has lost entries that sessions inserted.
+//! So the worker asks the log to grant all slots again ([`VaultSource::renew`]). All vaults' slots then start empty: the log knows no databases.
 //!
-//! The worker reads each new list of packs as soon as the log has it. Until then its databases answer `new` to sessions that know the list.
+//! The worker reads each new pack list as soon as the log has it. Until then its databases answer `new` to sessions that know the list.
 
 mod databases;
 mod source;
@@ -48,22 +47,22 @@ use crate::job_error::JobError;
 use crate::port::{CallError, Life};
 use crate::vaults::SlotVault;
 
-/// How long to wait before what failed is tried again.
+/// Retry delay after a failure.
 pub(super) const AGAIN: Duration = Duration::from_millis(if cfg!(test) { 200 } else { 5000 });
-/// How long the store of a vault may take to be opened: a few reads. The map is not followed meanwhile.
+/// Timeout for opening a vault's store, which takes a few reads. The slot map is not followed meanwhile.
 const OPENING: Duration = Duration::from_secs(10);
 /// Stores that are opened at once.
 const OPENING_AT_ONCE: usize = 16;
-/// How often slots that are another's are dropped, and databases asked that took nothing whether they do again.
+/// How often other workers' slots are dropped, and databases that rejected writes are retried.
 const UPKEEP: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 60 });
-/// How long a database that was made again stays, even if it is damaged again. The time doubles with each try. Each try grants
-/// all of this worker's slots again, and every backup has to ask them again. So a bad disk must not keep backups from ending.
+/// Least time between two recreations of a damaged database; it doubles with each try.
+/// Each try grants all of this worker's slots again, and every backup must query them again. A bad disk must not keep backups from finishing.
 const REMADE: Duration = UPKEEP;
 const REMADE_MAX: Duration = Duration::from_secs(3600);
 
 pub(crate) struct KeeperContext {
     pub(crate) me: WorkerId,
-    /// Where the databases are: one folder for each vault.
+    /// Holds one database directory for each vault.
     pub folder: PathBuf,
     pub(crate) owner: Owner,
     pub(crate) peers: Arc<Peers>,
@@ -72,7 +71,7 @@ pub(crate) struct KeeperContext {
     pub vaults: Arc<dyn VaultSource>,
 }
 
-/// Why the map could not be followed; it is tried again.
+/// Why the slot map could not be followed. The keeper retries.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KeeperError {
     #[error("ask for the vaults whose chunks are answered for")]
@@ -90,21 +89,21 @@ pub(crate) enum KeeperError {
     },
 }
 
-/// A vault of which entries are kept.
+/// A vault with an open database.
 struct Open {
     owned: Arc<OwnedVault>,
     vault: SlotVault,
-    /// The damage that verifies found, from the last question to the log. The worker asks again when the log knows more.
+    /// The damage that verify jobs found, as of the last query to the log. The worker queries again when the log knows more.
     damage: Arc<Damage>,
     stamp: Stamp,
-    /// Packs were put that nobody inserted here, after what other workers listed: it lists them by itself.
+    /// Other workers' listings may lack packs that were never inserted here, so this worker lists the store itself.
     lists_alone: bool,
-    /// The worker does not answer from this database. It may lack granted slots because its disk is full, or it was damaged and made again a moment ago.
+    /// The worker does not answer from this database. It may lack granted slots because its disk is full, or be damaged and recently recreated.
     is_shut: bool,
-    /// There was space when it took nothing last.
+    /// The last refill failed although the disk had space.
     is_stuck: bool,
     rebuild: Option<Rebuild>,
-    /// Lent to the task that writes checkpoints while one does.
+    /// Locked by the task that writes checkpoints, while one runs.
     checkpoints: Arc<tokio::sync::Mutex<Checkpoints>>,
     writing: Option<AbortOnDropHandle<()>>,
 }
@@ -115,33 +114,33 @@ struct Rebuild {
     task: JoinHandle<()>,
 }
 
-/// One task owns the databases.
+/// The single task that owns the databases.
 pub(crate) struct Keeper {
     context: KeeperContext,
     life: Option<Life>,
-    /// The life that last used the databases before this process. Databases that this process has not opened yet are in the state that this life left.
+    /// The incarnation that last used the databases before this process. Databases that this process has not opened are as that one left them.
     left_by: Option<Life>,
-    /// Vaults that this process has opened, and which life their databases name.
+    /// Vaults that this process has opened, and the incarnation that each database names.
     opened: BTreeMap<VaultId, Option<Life>>,
-    /// Vaults of which nothing can be kept: their stores are beyond reach, or could not be opened.
+    /// Vaults that cannot store entries: their stores are unreachable, or could not be opened.
     unkept: BTreeSet<VaultId>,
-    /// The databases that lack something without a note for the next process.
+    /// Databases with a gap that could not be recorded for the next process.
     unnoted: BTreeSet<VaultId>,
     vaults_seen: Option<u64>,
-    /// When vaults that could not be opened are tried again.
+    /// When to retry the vaults that could not be opened.
     reopen: Option<Instant>,
-    /// How long after the next time that they cannot.
+    /// The delay after the next failure to open them.
     reopen_wait: Duration,
     open: BTreeMap<VaultId, Open>,
-    /// Vaults whose databases were made anew, and by which map: nothing of them is answered under its grants.
+    /// Vaults with recreated databases, and the map version at that time. They answer nothing under that map's grants.
     anew: BTreeMap<VaultId, u64>,
-    /// Vaults whose databases were damaged while they were open, and when that was last.
+    /// Vaults whose databases were damaged while open: when that last happened, and the least time until the next recreation.
     damaged: BTreeMap<VaultId, (Instant, Duration)>,
-    /// A rebuild has ended: there may be slots that came meanwhile.
+    /// Signals the end of a rebuild, since more slots may have been granted meanwhile.
     rebuilt: Arc<Notify>,
 }
 
-/// How long a database stays that is made anew after one which was to stay for `before`.
+/// The least time until the next recreation, given the previous such time.
 fn stays_after(before: Option<Duration>) -> Duration {
     before.map_or(REMADE, |before| (before * 2).min(REMADE_MAX))
 }
@@ -224,14 +223,14 @@ impl Keeper {
         }
         let Some(life) = view.life else { return Ok(()) };
         if self.life != Some(life) {
-            // Slots of an earlier life are granted again, or to somebody else.
+            // An earlier incarnation's slots are granted again, or to another worker.
             self.context.owner.release_all().await;
             self.vaults_seen = None;
         }
         let mine: Vec<(u16, Grant)> = view.map.of(self.context.me, life).collect();
         self.context.peers.keep(&view.map.owners);
         if mine.is_empty() && self.open.is_empty() {
-            // A worker without slots hears of no vaults. It asks for them again with its first slot.
+            // A worker without slots is told of no vaults. It asks for them again with its first slot.
             self.vaults_seen = None;
             self.context.owner.install(&view.map, &mine).await;
             return Ok(());
@@ -241,7 +240,7 @@ impl Keeper {
         if self.vaults_seen != Some(view.vaults) || self.life != Some(life) {
             not_open = self.open_vaults(life, view.map.version).await?;
             self.adopt(life).await;
-            // The log may have taken all slots away since this map. Then the worker heard of no vault.
+            // The log may have revoked all slots since this map. Then it named no vault to this worker.
             let is_told = !self.open.is_empty() || !self.unkept.is_empty();
             self.vaults_seen = is_told.then_some(view.vaults);
         }
@@ -270,7 +269,7 @@ impl Keeper {
         }
         for (id, begun) in fresh {
             let open = self.open.get_mut(&id).expect("it was just there");
-            // Its results would belong to the former grants, and would be ignored.
+            // A running rebuild's results would belong to the former grants, and would be ignored.
             let is_again = |rebuild: &mut Rebuild| {
                 begun
                     .values()
@@ -282,7 +281,7 @@ impl Keeper {
             for (since, slots) in begun {
                 let began = self.open[&id].owned.index().begin_slots(&slots, since).await;
                 if let Err(error) = began {
-                    // ◆ It may have entries of slots that belonged to another worker meanwhile.
+                    // ◆ The database may still have entries of slots that belonged to another worker meanwhile.
                     self.shut(id, &error).await;
                     break;
                 }
@@ -304,10 +303,10 @@ impl Keeper {
         self.open.iter().filter(answers).map(|(id, open)| (*id, open))
     }
 
-    /// Sees to it that databases which were made anew come under grants that begin afresh.
+    /// Gets fresh grants for recreated databases.
     async fn renew(&mut self, life: Life, version: u64, mine: &[(u16, Grant)]) -> Result<(), KeeperError> {
         if mine.is_empty() {
-            // This life has no grants yet, so it may continue what the former one had.
+            // This incarnation has no grants yet, so it may still continue those of the former one.
             return Ok(());
         }
         let mut wants_grants = false;
@@ -317,7 +316,7 @@ impl Keeper {
                 continue;
             }
             if let Some(open) = self.open.get(&id) {
-                // Write this only now. If the process ends earlier, the next one finds that the database belongs to nobody, and asks again.
+                // Write this only now. If the process ends earlier, the next one finds an unowned database, and asks again.
                 match open.owned.index().rocks().set_life(life.0).await {
                     Ok(()) => {
                         self.opened.insert(id, Some(life));
@@ -337,7 +336,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Sees to it that every slot that is incomplete is being made.
+    /// Ensures that every incomplete slot is being rebuilt.
     async fn rebuild(&mut self, map: &SlotMap, lineage: &BTreeMap<u16, u64>) {
         for (id, open) in self.open.iter_mut().filter(|(_, open)| !open.is_shut) {
             let incomplete: SlotSet = open
@@ -388,7 +387,7 @@ impl Keeper {
         }
     }
 
-    /// Begins to write the checkpoints that are due, beside everything else.
+    /// Starts writing the due checkpoints in the background.
     fn write_checkpoints(&mut self, view: &View) {
         let Some(life) = view.life.filter(|life| self.life == Some(*life)) else {
             return;
@@ -415,7 +414,7 @@ impl Keeper {
         }
     }
 
-    /// Drops what is another's since a while.
+    /// Drops the entries of slots that now belong to other workers.
     async fn upkeep(&mut self, view: &View) -> Result<(), KeeperError> {
         let Some(life) = view.life.filter(|life| self.life == Some(*life)) else {
             return Ok(());
@@ -441,12 +440,12 @@ impl Keeper {
 impl Rebuild {
     async fn end(self) {
         self.cancel.cancel();
-        // The task may have panicked. Then start its work again.
+        // The task may have panicked. Its work is then started again.
         let _ = self.task.await;
     }
 }
 
-/// Where a worker's databases of slots are.
+/// The directory of a worker's slot databases.
 pub(crate) fn folder(worker: &Path) -> PathBuf {
     worker.join("slots")
 }

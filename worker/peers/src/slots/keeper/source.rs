@@ -7,18 +7,17 @@ use crate::port::{CallError, IndexVaults, LeaseVault, Life};
 use crate::slots::Works;
 use crate::vaults::SlotVault;
 
-/// Where the vaults come from whose chunks are answered for.
+/// Supplies the vaults whose index this worker serves.
 #[async_trait]
 pub(crate) trait VaultSource: Send + Sync + 'static {
     async fn claimed(&self, life: Life) -> Result<IndexVaults, CallError>;
 
     async fn open(&self, vault: &LeaseVault) -> Result<SlotVault, JobError>;
 
-    /// Asks that the slots which `life` has by the map `version` are granted to it again, to begin afresh.
+    /// Asks the log to grant again, empty, the slots that `life` holds in map `version`.
     async fn renew(&self, life: Life, version: u64) -> Result<(), CallError>;
 }
 
-/// Those that the coordinator names, in their stores.
 #[async_trait]
 impl VaultSource for Works {
     async fn claimed(&self, life: Life) -> Result<IndexVaults, CallError> {
