@@ -21,7 +21,7 @@ const paint = (theme) => {
   else delete root.dataset.theme;
   const button = $("#theme");
   button.hidden = false;
-  button.title = `Theme: ${theme || "as the system"}`;
+  button.title = `Theme: ${theme || "system"}`;
   button.setAttribute("aria-label", button.title);
 };
 paint(preferred("theme"));
@@ -140,7 +140,7 @@ const look = async () => {
   if (address !== location.href.split("#")[0]) return;
   if (found.status === 503) {
     lostSince ||= new Date().toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
-    return tell(`Nobody answers since ${lostSince}. This page shows what was known then, and tries again.`);
+    return tell(`Connection lost at ${lostSince}. This page shows the last known state, and keeps retrying.`);
   }
   lostSince = "";
   if (found.status === 401) return tell("Your session has ended. Open the link that `tresor console` has printed.");

@@ -129,7 +129,7 @@ impl Frame {
     pub(crate) fn alarm(&self, section: &Section) -> Option<(u64, &'static str)> {
         let alarm = match section {
             Section::Items => (self.not_safe, "not safe"),
-            Section::Cluster => (self.silent, "silent"),
+            Section::Cluster => (self.silent, "offline"),
             _ => return None,
         };
         Some(alarm).filter(|(number, _)| *number > 0)

@@ -19,7 +19,7 @@ pub(crate) enum Foreign {
     /// Any domain can resolve to the loopback address.
     #[error("open this console as 127.0.0.1 or localhost")]
     Host,
-    #[error("another page has sent this request; open the console, and do it there")]
+    #[error("this is a cross-site request; open the console, and repeat the action there")]
     Origin,
 }
 

@@ -336,7 +336,7 @@ impl Console {
             return go("/", None);
         }
         let Ok(token) = fields.get("token").trim().parse::<ApiToken>() else {
-            return again("This is no token. A token begins with tresor_api_, and none of it may be missing.");
+            return again("This is not a token. Paste the whole token, which begins with tresor_api_.");
         };
         let id = Some(token.id);
         let api = Api::new(Arc::clone(&self.upstream), Some(token));
@@ -345,7 +345,7 @@ impl Console {
             from: from.to_string(),
         };
         if !self.door.may_ask(from, id) {
-            return again("These were too many wrong tokens. Try again in a minute.");
+            return again("Your address sent too many wrong tokens. Try again in a minute.");
         }
         match api.start_session(request).await {
             Ok(session) => go(to, Some(self.door.begin(&session.token))),
@@ -353,7 +353,7 @@ impl Console {
                 self.door.heard(from, id, false);
                 again("The cluster does not accept this token.")
             }
-            Err(Trouble::Away(why)) => again(&format!("The cluster does not answer: {why}")),
+            Err(Trouble::Away(why)) => again(&format!("The cluster is unreachable: {why}")),
             Err(Trouble::Refused { message, .. }) => again(&format!("The cluster refused this: {message}")),
             Err(_) => again("The cluster refused this."),
         }
@@ -534,7 +534,7 @@ mod tests {
         let (status, _, page) = sends(&console, request(), form("secret")).await;
         assert_eq!(status, StatusCode::UNAUTHORIZED);
         assert!(
-            page.contains("This is no token") && page.contains("/items?q=web"),
+            page.contains("This is not a token") && page.contains("/items?q=web"),
             "{page}"
         );
 

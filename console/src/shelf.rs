@@ -64,8 +64,7 @@ impl Api {
         };
         let opened = self.open_files(request).await?;
         let channel = connect(&opened);
-        let channel =
-            channel.ok_or_else(|| Trouble::Bug(String::from("the cluster names no worker that can be reached")))?;
+        let channel = channel.ok_or_else(|| Trouble::Bug(String::from("the cluster returned no reachable worker")))?;
         Ok(Shelf {
             client: FilesClient::new(channel),
             access: v1::FilesAccess {

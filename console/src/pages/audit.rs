@@ -70,7 +70,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         csv_url: save("csv"),
         broken: match chain.whole {
             true => String::new(),
-            false if chain.broken.is_empty() => String::from("nobody knows why"),
+            false if chain.broken.is_empty() => String::from("no reason is given"),
             false => chain.broken,
         },
         first: count(chain.first),

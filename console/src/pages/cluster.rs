@@ -74,9 +74,9 @@ fn clock_is_off(clock_ms: i64) -> String {
 
 fn coordinator(row: v1::Coordinator) -> Coordinator {
     let sign = match (row.reachable, row.leader, clock_is_off(row.clock_ms)) {
-        (false, ..) => Sign::bad("does not answer"),
+        (false, ..) => Sign::bad("unreachable"),
         (true, _, off) if !off.is_empty() => Sign::warn(off),
-        (true, true, _) => Sign::good("leads"),
+        (true, true, _) => Sign::good("leader"),
         (true, false, _) => Sign::good("ok"),
     };
     Coordinator {
@@ -92,10 +92,12 @@ fn spare(coordinators: &[v1::Coordinator]) -> String {
     let (all, there) = (voters.clone().count(), voters.filter(|row| row.reachable).count());
     let spare = there.saturating_sub(all / 2 + 1);
     match (all, spare) {
-        (1, _) => String::from("If this one is lost, the cluster stands still until it is recovered."),
-        (_, 0) => String::from("If one more is lost, the cluster stands still."),
-        (_, 1) => String::from("Any one may be lost."),
-        (_, spare) => format!("Any {spare} may be lost."),
+        (1, _) => {
+            String::from("No high availability: if this coordinator fails, the cluster stops until it is recovered.")
+        }
+        (_, 0) => String::from("If one more fails, the cluster loses its quorum and stops."),
+        (_, 1) => String::from("The cluster tolerates 1 failure."),
+        (_, spare) => format!("The cluster tolerates {spare} failures."),
     }
 }
 
@@ -105,8 +107,8 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
         url: url("/worker", &[("name", &row.name)]),
         sign: match row.state.as_str() {
             "ready" => Sign::good("ready"),
-            "silent" => Sign::bad(format!("silent for {}", human::elapsed(row.silent_ms))),
-            "drained" => Sign::warn("gets no jobs"),
+            "silent" => Sign::bad(format!("offline for {}", human::elapsed(row.silent_ms))),
+            "drained" => Sign::warn("drained"),
             state => Sign::warn(state),
         },
         jobs: match row.no_jobs {
@@ -147,7 +149,7 @@ fn limit(row: v1::LimitRow) -> Limit {
     Limit {
         of,
         rates: match rates.as_slice() {
-            [] => String::from("none at this hour"),
+            [] => String::from("unlimited at this hour"),
             rates => rates.join(", "),
         },
         jobs: many(row.jobs, "job"),
@@ -251,9 +253,9 @@ mod tests {
     #[test]
     fn a_page_says_how_many_coordinators_may_be_lost() {
         let three = |last| [voter("c1", true), voter("c2", true), voter("c3", last)];
-        assert_eq!(spare(&three(true)), "Any one may be lost.");
-        assert!(spare(&three(false)).starts_with("If one more is lost"));
-        assert!(spare(&[voter("c1", true)]).starts_with("If this one is lost"));
+        assert_eq!(spare(&three(true)), "The cluster tolerates 1 failure.");
+        assert!(spare(&three(false)).starts_with("If one more fails"));
+        assert!(spare(&[voter("c1", true)]).starts_with("No high availability"));
     }
 
     #[tokio::test]

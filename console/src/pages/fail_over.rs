@@ -109,7 +109,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         .find(|choice| choice.is_on)
         .map(|choice| choice.value.clone());
     let (plan, refused) = match to {
-        None => (None, String::from("No other store of this vault can take over.")),
+        None => (None, String::from("This vault has no replica that can take over.")),
         Some(to) => {
             let now = if is_now { " --now" } else { "" };
             let (vault, store) = (shell::word(&vault.name), shell::word(&to));
@@ -130,7 +130,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     };
     page(&Page {
         vault_url: url("/vault", &[("name", &vault.name)]),
-        frame: ask.frame.titled("Write to another store", Section::Vaults),
+        frame: ask.frame.titled("Failover", Section::Vaults),
         name: vault.name,
         choices,
         is_now,

@@ -77,7 +77,7 @@ fn last_name(path: &[u8]) -> &[u8] {
 
 /// The breadcrumbs of a path, outermost first.
 fn above(point: &str, volume: &str, path: &[u8]) -> Vec<(String, String)> {
-    let root = if volume.is_empty() { "The machine" } else { volume };
+    let root = if volume.is_empty() { "VM" } else { volume };
     let mut above = vec![(root.to_owned(), place("/files", point, volume, b"/"))];
     let mut at = b"/".to_vec();
     for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
@@ -150,7 +150,7 @@ fn volumes(point: &str, found: &v1::VolumesFound) -> Vec<Volume> {
 fn progress(job: Option<&v1::Job>) -> Result<String, Trouble> {
     let Some(job) = job else {
         return Ok(String::from(
-            "Opening the point. This takes some seconds, or half a minute on a host without KVM.",
+            "Opening the point. This takes a few seconds, or half a minute on a host without KVM.",
         ));
     };
     let failure = job.attempts.iter().rev().find(|attempt| !attempt.failure.is_empty());
@@ -161,9 +161,12 @@ fn progress(job: Option<&v1::Job>) -> Result<String, Trouble> {
             last.hint.clone(),
         )),
         ("failed", None) => Err(Trouble::refused(Kind::Invalid, job.why.clone(), "")),
-        (_, Some(last)) => Ok(format!("Job {} tries again: {}", job.id, last.failure)),
-        ("queued", None) => Ok(format!("Job {} waits for a worker. {}", job.id, job.why)),
-        _ => Ok(format!("{} opens the point. This takes some seconds.", job.worker)),
+        (_, Some(last)) => Ok(format!("Job {} is retrying: {}", job.id, last.failure)),
+        ("queued", None) => Ok(format!("Job {} is waiting for a worker. {}", job.id, job.why)),
+        _ => Ok(format!(
+            "{} is opening the point. This takes a few seconds.",
+            job.worker
+        )),
     }
 }
 
@@ -243,7 +246,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     }
     view.volumes = volumes(&view.point, &found);
     view.note = match (is_all, found.complaint) {
-        (false, _) => String::from("There may be more files than these."),
+        (false, _) => String::from("This list may be incomplete."),
         (true, complaint) => complaint,
     };
     page(&view)

@@ -183,11 +183,7 @@ mod tests {
             leads_to(&cluster, "0a1b2c3d").await,
             "/item?name=web&point=0a1b2c3d4e#points"
         );
-        assert!(
-            leads_to(&cluster, "nothing")
-                .await
-                .contains("Nothing is called like that.")
-        );
+        assert!(leads_to(&cluster, "nothing").await.contains("No results."));
     }
 
     #[test]

@@ -113,9 +113,9 @@ struct Page {
 
 fn consistency(point: &v1::Point) -> String {
     let words = match Consistency::of(&point.consistency) {
-        Some(Consistency::Crash) => "As after a power cut.",
-        Some(Consistency::Filesystem) => "Its file systems were quiet.",
-        Some(Consistency::Application) => "Its applications were quiet.",
+        Some(Consistency::Crash) => "Crash-consistent.",
+        Some(Consistency::Filesystem) => "File-system-consistent.",
+        Some(Consistency::Application) => "Application-consistent.",
         None => return point.consistency.clone(),
     };
     match point.reason.as_str() {
@@ -127,13 +127,13 @@ fn consistency(point: &v1::Point) -> String {
 fn about(point: &v1::Point, clock: &Clock) -> Vec<String> {
     let mut about = vec![consistency(point)];
     if !point.held.is_empty() {
-        about.push(format!("Held: {}", point.held));
+        about.push(format!("Legal hold: {}", point.held));
     }
     if !point.keep_until.is_empty() {
         about.push(format!("Kept until {} at least.", clock.short(&point.keep_until)));
     }
     if !point.group.is_empty() {
-        about.push(String::from("Shows the machine at one moment with others."));
+        about.push(String::from("Part of a consistency group."));
     }
     about.extend(point.notes.iter().map(|note| clock.sentence(note)));
     about
@@ -182,7 +182,7 @@ fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask
     let dot = |point: &v1::Point| {
         let label = match point.held.as_str() {
             "" => clock.full(&point.time),
-            held => format!("{}, held: {held}", clock.full(&point.time)),
+            held => format!("{}, legal hold: {held}", clock.full(&point.time)),
         };
         Some(Dot {
             time: point.time.parse().ok()?,
@@ -230,7 +230,7 @@ fn alarm(item: &v1::Item, standing: Standing, because: &[String], ask: &Ask) -> 
         },
         way_out: lost.map_or_else(String::new, |lost| {
             format!(
-                "You can restore the point of {}. What changed in the {} since then would be lost.",
+                "You can restore the point of {}. The changes of the {} since then would be lost.",
                 clock.short(&item.newest_time),
                 span(lost)
             )
@@ -322,7 +322,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         about: match point.hidden_at.as_str() {
             "" => about(point, clock).join(" "),
             _ => format!(
-                "Removed. It can be brought back until {}.",
+                "Soft-deleted. You can undelete it until {}.",
                 clock.short(&point.undo_until)
             ),
         },

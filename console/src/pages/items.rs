@@ -20,10 +20,10 @@ const WHY_MAX: usize = 160;
 /// A filter value that covers all unsafe states.
 const NOT_SAFE: &str = "not safe";
 const ORDERS: [(&str, &str); 4] = [
-    ("state", "those that are not safe first"),
+    ("state", "unsafe ones first"),
     ("name", "by name"),
-    ("age", "the oldest newest point first"),
-    ("size", "the largest first"),
+    ("age", "least recently backed up first"),
+    ("size", "largest first"),
 ];
 
 /// Parses the item filter from a request's fields.
@@ -223,7 +223,7 @@ fn row(item: &v1::Item, clock: &Clock) -> Row {
 /// Summarises the list: count and order.
 fn said(found: u64, order: &str) -> String {
     if found == 0 {
-        return String::from("No item is like that.");
+        return String::from("No items match.");
     }
     let order = ORDERS.iter().find(|(known, _)| *known == order);
     match order {

@@ -122,7 +122,7 @@ fn disks(job: &v1::Job) -> Vec<Disk> {
         name: disk.name.clone(),
         at: disk.path.clone(),
         about: format!(
-            "{}, {} written, {} were equal already",
+            "{}, {} written, {} unchanged",
             human::size(disk.size),
             human::size(disk.bytes_written),
             human::size(disk.bytes_equal)
@@ -157,7 +157,7 @@ async fn machines(ask: &Ask, job: &v1::Job) -> Result<Vec<Machine>, Trouble> {
             name,
             url: url("/item", &[("name", &machine.item_id)]),
             sign: match machine.is_made {
-                true => Sign::good("has its point"),
+                true => Sign::good("point created"),
                 false => Sign {
                     icon: "never",
                     tone: "soft",
@@ -218,7 +218,7 @@ fn limit_of(limits: &[v1::LimitRow], id: u64) -> String {
 
 pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let number = ask.fields.number("id");
-    let id = number.ok_or_else(|| Trouble::Missing(String::from("the address names no job")))?;
+    let id = number.ok_or_else(|| Trouble::Missing(String::from("the URL has no job id")))?;
     let explain = v1::ExplainRequest {
         kind: String::from("job"),
         name: id.to_string(),
@@ -286,7 +286,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
 
 fn id_of(ask: &Ask) -> Result<u64, Trouble> {
     let id = ask.fields.number("id");
-    id.ok_or_else(|| Trouble::Missing(String::from("the form names no job")))
+    id.ok_or_else(|| Trouble::Missing(String::from("the form has no job id")))
 }
 
 pub(crate) async fn cancel(ask: Ask) -> Result<Reply, Trouble> {
@@ -330,8 +330,8 @@ pub(crate) async fn limit(ask: Ask) -> Result<Reply, Trouble> {
     }
     let most = text.parse::<u64>().ok().filter(|most| *most > 0);
     let most = most.and_then(|most| most.checked_mul(MEBIBYTE)).ok_or_else(|| {
-        let why = format!("{text:?} is no number of MiB a second");
-        Trouble::refused(Kind::Invalid, why, "go back, and write a number above 0")
+        let why = format!("{text:?} is not a valid bandwidth in MiB/s");
+        Trouble::refused(Kind::Invalid, why, "go back, and enter a number above 0")
     })?;
     let request = v1::SetLimitRequest {
         idempotency_key: ask.key()?,
@@ -425,7 +425,7 @@ mod tests {
         let page = html(&cluster, "id=812").await;
         for part in [
             "/item?name=a2",
-            "has its point",
+            "point created",
             "3.0 GiB new of 61.0 GiB",
             "no point yet",
         ] {

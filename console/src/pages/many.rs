@@ -37,7 +37,7 @@ pub(super) async fn chosen(ask: &Ask) -> Result<Vec<v1::Item>, Trouble> {
             true => Err(Trouble::refused(
                 Kind::Invalid,
                 "no item is selected",
-                "tick some of them",
+                "select at least one",
             )),
             false => Ok(items),
         };
@@ -52,8 +52,8 @@ pub(super) async fn chosen(ask: &Ask) -> Result<Vec<v1::Item>, Trouble> {
         let list = ask.api.list_items(request.clone()).await?;
         items.extend(list.items);
         if items.len() > ITEMS_MAX {
-            let why = format!("more than {} items are like that", count(ITEMS_MAX as u64));
-            return Err(Trouble::refused(Kind::Invalid, why, "search for some of them"));
+            let why = format!("more than {} items match", count(ITEMS_MAX as u64));
+            return Err(Trouble::refused(Kind::Invalid, why, "narrow the search"));
         }
         if list.next_page_token.is_empty() {
             return Ok(items);
@@ -163,8 +163,8 @@ pub(crate) async fn back_up(ask: Ask) -> Result<Reply, Trouble> {
     let changes = changes.collect();
     let (jobs, refused) = each(changes, AT_ONCE, |request| ask.api.start_backup(request)).await?;
     let done = match jobs.len() {
-        0 => String::from("No backup has begun."),
-        begun => format!("{} began.", many(begun as u64, "other backup")),
+        0 => String::from("No backup was started."),
+        begun => format!("{} started.", many(begun as u64, "other backup")),
     };
     outcome(ask.frame, done, refused, jobs_url(&jobs))
 }
@@ -197,7 +197,7 @@ pub(super) fn check_seen<'i>(ask: &Ask, ids: impl IntoIterator<Item = &'i str>) 
     if seen.is_empty() || seen == digest(ids) {
         return Ok(());
     }
-    let why = "others are found now, so nothing was changed";
+    let why = "the search now matches other items, so nothing was changed";
     Err(Trouble::refused(Kind::Invalid, why, "go back, and select them again"))
 }
 

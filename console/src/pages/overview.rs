@@ -104,9 +104,9 @@ struct Page {
 fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<Answer> {
     let unscheduled = match counts.no_schedule {
         0 => String::new(),
-        1 => String::from(" 1 item has no policy, so it is backed up only when somebody asks."),
+        1 => String::from(" 1 item has no policy, so it is backed up only on demand."),
         some => format!(
-            " {} have no policy, so they are backed up only when somebody asks.",
+            " {} have no policy, so they are backed up only on demand.",
             many(some, "item")
         ),
     };
@@ -117,28 +117,13 @@ fn answer(verdict: &v1::Verdict, counts: &v1::ItemCounts) -> Option<Answer> {
     let (icon, tone, text) = match (verdict.state.as_str(), counts.ok) {
         ("safe", 0) if counts.no_schedule == 0 => return None,
         ("safe", 0) => {
-            title = String::from("Nothing is backed up by itself");
+            title = String::from("No backups are scheduled");
             ("late", "warn", String::new())
         }
-        ("safe", _) => (
-            "ok",
-            "good",
-            String::from("Each policy has its newest recovery points."),
-        ),
+        ("safe", _) => ("ok", "good", String::from("All scheduled backups are up to date.")),
         (_, 0) => ("failing", "bad", String::new()),
-        (_, 1) => (
-            "failing",
-            "bad",
-            String::from("1 item has a recovery point as new as its policy asks for."),
-        ),
-        (_, ok) => (
-            "failing",
-            "bad",
-            format!(
-                "{} have a recovery point as new as their policies ask for.",
-                many(ok, "item")
-            ),
-        ),
+        (_, 1) => ("failing", "bad", String::from("1 item meets its policy.")),
+        (_, ok) => ("failing", "bad", format!("{} meet their policies.", many(ok, "item"))),
     };
     Some(Answer {
         icon,
@@ -286,7 +271,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         api.list_vaults(vaults),
     )?;
     if status.counts.is_none() && status.items > 0 {
-        let why = "this cluster is older than its console, and does not say how its items stand";
+        let why = "this cluster is older than its console, and does not report the states of its items";
         return Err(Trouble::refused(Kind::Invalid, why, "upgrade its coordinators"));
     }
     let frame = &ask.frame;

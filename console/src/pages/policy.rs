@@ -181,7 +181,7 @@ async fn draw(ask: Ask, wrong: Option<String>) -> Result<Reply, Trouble> {
         unclear,
         wrong: wrong.map(|wrong| match is_old {
             true => format!(
-                "{wrong}. Somebody else has changed this policy since you opened it, and saving now replaces that."
+                "{wrong}. Another user has changed this policy since you opened it. Saving now overwrites their change."
             ),
             false => wrong,
         }),

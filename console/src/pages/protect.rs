@@ -209,9 +209,9 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     page(&Page {
         text: ask.fields.get("q").to_owned(),
         said: match (number, ask.fields.get("q")) {
-            (0, "") => String::from("No worker sees a virtual machine that nobody protects."),
-            (0, _) => String::from("No such machine is unprotected."),
-            (some, _) => format!("{} that nobody protects", many(some as u64, "machine")),
+            (0, "") => String::from("Workers have found no unprotected VMs."),
+            (0, _) => String::from("No unprotected VM matches."),
+            (some, _) => format!("{} found", many(some as u64, "unprotected VM")),
         },
         all: (number > ROWS).then(|| (count(number as u64), of)),
         is_all: ask.fields.is("all", "1"),
@@ -239,7 +239,7 @@ pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     let mut specs: Vec<v1::ItemSpec> = wanted(&ask).await?.into_iter().map(of_machine).collect();
     specs.extend(disks(&ask)?);
     if specs.is_empty() {
-        let hint = "tick a machine, or name a disk";
+        let hint = "select a VM, or enter a disk";
         return Err(Trouble::refused(Kind::Invalid, "nothing is selected", hint));
     }
     let (key, policy, vault) = (ask.key()?, ask.fields.get("policy"), ask.fields.get("vault"));

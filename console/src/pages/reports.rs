@@ -33,14 +33,14 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
             (
                 "protection",
                 "Protection",
-                "Was everything backed up, and how old did the newest points get?",
+                "Was everything backed up, and what RPO did each item achieve?",
             ),
             (
                 "capacity",
                 "Capacity",
                 "How much space do backups take, and how fast does that grow?",
             ),
-            ("audit", "Audit", "Who did what, and is the trail whole?"),
+            ("audit", "Audit", "Who did what, and is the audit trail intact?"),
         ],
         audit_why: ask.frame.who.may("ListAudit"),
         frame: ask.frame.titled("Reports", Section::Audit),
@@ -69,7 +69,7 @@ pub(crate) async fn save(ask: Ask) -> Result<Reply, Trouble> {
     let given = |name: &str| Some(fields.get(name)).filter(|text| !text.is_empty());
     let days = fields.number("days").and_then(|days| u32::try_from(days).ok());
     let window = Window::new(given("since"), given("until"), days, ask.now);
-    let window = window.map_err(|why| Trouble::refused(Kind::Invalid, why, "choose another time"))?;
+    let window = window.map_err(|why| Trouble::refused(Kind::Invalid, why, "choose another time range"))?;
     let name = match fields.get("report") {
         "protection" => "protection",
         "capacity" => "capacity",

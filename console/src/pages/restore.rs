@@ -43,8 +43,8 @@ pub(super) async fn hosts(ask: &Ask) -> Result<Vec<Host>, Trouble> {
         machine: worker.host,
         why_not: match worker.state.as_str() {
             "ready" => "",
-            "drained" => "takes no jobs",
-            _ => "does not answer",
+            "drained" => "drained",
+            _ => "offline",
         },
         running: worker.running,
     };
@@ -72,7 +72,7 @@ fn replaced_host(hosts: &[Host], item: &v1::Item) -> Result<String, Trouble> {
         (own, _) => own,
     };
     own.map(|host| host.name.clone()).ok_or_else(|| {
-        let why = "nobody knows on which host its own disks are now";
+        let why = "the current host of the item's disks is unknown";
         let hint = "restore it to new files, or name the host: `tresor restore POINT --to HOST:PATH --in-place`";
         Trouble::refused(Kind::Invalid, why, hint)
     })
@@ -253,7 +253,7 @@ pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     let asked = asked(&ask, &point, &item, &hosts)?;
     let spec = item.spec.unwrap_or_default();
     if asked.wish.way == Way::Over && ask.fields.get("sure").trim() != spec.name {
-        let why = format!("this replaces what {} has now, and its name was not typed", spec.name);
+        let why = format!("this overwrites {}, and its name was not typed to confirm", spec.name);
         return Err(Trouble::refused(Kind::Invalid, why, "go back, and type it"));
     }
     let key = ask.key()?;
@@ -271,8 +271,8 @@ pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     let changes = changes.collect();
     let (jobs, refused) = each(changes, AT_ONCE, |request| ask.api.start_restore(request)).await?;
     let done = match jobs.len() {
-        0 => String::from("Nothing is restored."),
-        begun => format!("{} began.", many(begun as u64, "restore")),
+        0 => String::from("No restore was started."),
+        begun => format!("{} started.", many(begun as u64, "restore")),
     };
     outcome(ask.frame, done, refused, jobs_url(&jobs))
 }

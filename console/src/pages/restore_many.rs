@@ -252,11 +252,11 @@ fn sketch(restores: &[Restore], targets: &[Target], plans: Option<&[v1::RestoreP
     let mut plan = Plan {
         writes: match machines.len() {
             0 => format!("New files {on}"),
-            machines => format!("{} {on}, each with its own disks", many(machines as u64, "new machine")),
+            machines => format!("{} {on}, each with its own disks", many(machines as u64, "new VM")),
         },
         then: match machines.iter().any(|machine| machine.start) {
-            true => String::from("The machines start. Make sure that the old ones are off."),
-            false => String::from("No machine is started. Make sure that the old ones are off before you start one."),
+            true => String::from("The VMs start. Make sure that the original VMs are off."),
+            false => String::from("No VM is started. Make sure that the original VMs are off before you start one."),
         },
         button: format!("Restore {}", many(all as u64, "item")),
         on: targets.iter().map(Target::text).collect(),
@@ -284,7 +284,7 @@ fn sketch(restores: &[Restore], targets: &[Target], plans: Option<&[v1::RestoreP
     }
     if looked < all {
         plan.part = format!(
-            "Workers looked at {looked} of {}. The others are like them, or are refused then.",
+            "Workers checked {looked} of {}. The others may still be refused.",
             count(all as u64)
         );
     }
@@ -446,8 +446,8 @@ pub(crate) async fn start(ask: Ask) -> Result<Reply, Trouble> {
     jobs.extend(others);
     refused.extend(also);
     let done = match jobs.len() {
-        0 => String::from("Nothing is restored."),
-        begun => format!("{} began.", many(begun as u64, "other restore")),
+        0 => String::from("No restore was started."),
+        begun => format!("{} started.", many(begun as u64, "other restore")),
     };
     outcome(ask.frame, done, refused, jobs_url(&jobs))
 }

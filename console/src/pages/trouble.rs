@@ -34,12 +34,12 @@ pub(crate) fn show(frame: Frame, trouble: Trouble, is_change: bool) -> (StatusCo
     let (status, title, message, hint) = match trouble {
         Trouble::SignIn => (
             StatusCode::UNAUTHORIZED,
-            "Nobody is signed in",
-            String::from("The console does not know who you are, or your session has ended."),
+            "Not signed in",
+            String::from("You have not signed in, or your session has ended."),
             String::from("Open the link that `tresor console` has printed."),
         ),
-        Trouble::Denied(message) => (StatusCode::FORBIDDEN, "You may not do this", message, String::new()),
-        Trouble::Missing(message) => (StatusCode::NOT_FOUND, "It is not there", message, String::new()),
+        Trouble::Denied(message) => (StatusCode::FORBIDDEN, "Permission denied", message, String::new()),
+        Trouble::Missing(message) => (StatusCode::NOT_FOUND, "Not found", message, String::new()),
         Trouble::Refused {
             kind,
             field,
@@ -52,29 +52,29 @@ pub(crate) fn show(frame: Frame, trouble: Trouble, is_change: bool) -> (StatusCo
                 Kind::Bug => StatusCode::INTERNAL_SERVER_ERROR,
                 _ => StatusCode::BAD_REQUEST,
             };
-            (status, "It was not done", worded(&field, message), hint)
+            (status, "Request refused", worded(&field, message), hint)
         }
         Trouble::Guessing => (
             StatusCode::TOO_MANY_REQUESTS,
-            "Wait a minute",
+            "Too many attempts",
             String::from("Too many wrong tokens came from your address."),
             String::from("Try again in a minute."),
         ),
         Trouble::Away(message) => (
             StatusCode::SERVICE_UNAVAILABLE,
-            "Nobody answers",
+            "Cluster unreachable",
             format!("The cluster does not answer: {message}"),
             String::from(match is_change {
                 // The change may have happened with its response lost. The form's idempotency key makes resubmitting safe.
-                true => "It may have been done, or not. Go back, and send the form again: it is done once.",
-                false => "This page tries again by itself. Backups that run go on.",
+                true => "The outcome is unknown. Go back, and send the form again: the change is applied only once.",
+                false => "This page retries automatically. Running backups continue.",
             }),
         ),
         Trouble::Bug(message) => (
             StatusCode::INTERNAL_SERVER_ERROR,
-            "The console has a defect",
+            "Internal error",
             message,
-            String::from("Please report this text."),
+            String::from("Please report this message as a bug."),
         ),
     };
     let page = Page {

@@ -78,7 +78,7 @@ struct Page {
 const LEVELS: [(&str, &str); 4] = [
     ("checks", "Lengths and checksums"),
     ("names", "All objects exist (quick)"),
-    ("recipes", "All chunks of every point are there"),
+    ("recipes", "All needed chunks exist"),
     ("all", "Every byte (slow)"),
 ];
 
@@ -88,8 +88,8 @@ fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
         sign: sign_of(&store),
         url: human::url(&store.url),
         role: match store.role.as_str() {
-            "follows" => "gets copies",
-            _ => "takes backups",
+            "follows" => "asynchronous",
+            _ => "synchronous",
         },
         points: count(store.points),
         read: match store.read_at.as_str() {
@@ -116,9 +116,9 @@ fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
 fn copy(vault: &v1::Vault) -> String {
     let found = vault.sweep.as_ref().map_or(0, |sweep| sweep.stored);
     match (found, vault.bytes_stored) {
-        (0, 0) => String::from("Each store can restore everything alone."),
+        (0, 0) => String::from("Each replica is a complete copy."),
         (0, bytes) | (bytes, _) => format!(
-            "Each store can restore everything alone. The first copy reads {} from {}, and some providers bill that.",
+            "Each replica is a complete copy. The initial replication reads {} from {}, and some providers bill that.",
             human::size(bytes),
             human::url(&vault.url)
         ),
@@ -130,7 +130,7 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
     let waits = sweep.waits.iter().map(|wait| Wait {
         size: human::size(wait.bytes),
         when: match (wait.goes_at.as_str(), wait.job) {
-            ("", 0) => String::from("with a later cycle"),
+            ("", 0) => String::from("in a later run"),
             ("", job) => format!("when job {job} has ended"),
             (at, _) => format!("after {}", clock.short(at)),
         },
@@ -140,7 +140,7 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
         now: match sweep.step.as_str() {
             "" => String::new(),
             "delete" => format!("{} are being deleted", human::size(sweep.going)),
-            _ => String::from("A cycle looks for what no point needs"),
+            _ => String::from("Garbage collection is running"),
         },
         job_url: match sweep.job {
             0 => String::new(),
@@ -162,7 +162,7 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
             .map(|held| many(held, "removed point")),
         tried: sweep.tried.map(|tried| {
             format!(
-                "{}: {} could go",
+                "{}: {} could be freed",
                 clock.short(&tried.at),
                 human::size(tried.struck.saturating_add(tried.going))
             )
@@ -185,10 +185,10 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let turning = turning.map(|store| human::url(&store.url)).collect();
     let sweep = vault.sweep.unwrap_or_default();
     let mut facts = vec![
-        ("Place", human::url(&vault.url)),
+        ("Store", human::url(&vault.url)),
         ("Region", vault.region),
         ("Points", count(vault.points)),
-        ("Written in all", human::size(vault.bytes_stored)),
+        ("Total written", human::size(vault.bytes_stored)),
     ];
     if !vault.catalogue_at.is_empty() {
         facts.push(("Catalogue", clock.ago(&vault.catalogue_at)));
@@ -204,7 +204,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         ));
     }
     if vault.least > 1 {
-        facts.push(("Copies", format!("a point counts when it is in {} stores", vault.least)));
+        facts.push(("Write quorum", format!("{} stores", vault.least)));
     }
     facts.retain(|(_, value)| !value.is_empty());
     page(&Page {
@@ -277,7 +277,7 @@ pub(crate) async fn add_store(ask: Ask) -> Result<Reply, Trouble> {
 pub(crate) async fn sweep(ask: Ask) -> Result<Reply, Trouble> {
     let (name, action) = (ask.fields.get("name"), ask.fields.get("action"));
     if action == "now" && ask.fields.get("sure").trim() != name {
-        let why = "the name of the vault is not the one that was typed";
+        let why = "the typed name does not match the vault's name";
         return Err(Trouble::refused(Kind::Invalid, why, "go back, and type its name"));
     }
     let request = v1::SweepVaultRequest {
@@ -327,7 +327,7 @@ mod tests {
                 frame: frame(),
                 name: name.to_owned(),
                 sign: Sign::warn(name),
-                facts: vec![("Place", name.to_owned())],
+                facts: vec![("Store", name.to_owned())],
                 items_url: url("/items", &[("vault", name)]),
                 stores: vault.stores.into_iter().map(|row| store(&clock, row, true)).collect(),
                 turning: vec![name.to_owned()],
@@ -408,7 +408,7 @@ mod tests {
         for part in [
             "since 02:31. Restores read the other stores",
             "/job?id=77",
-            "Backups wait until s3://us-2/main has everything.",
+            "Backups wait until s3://us-2/main is in sync.",
             "/vault/fail-over?name=main",
         ] {
             assert!(html.contains(part), "{part} is missing in {html}");

@@ -46,10 +46,10 @@ impl Sign {
 /// A store's badge. The worst condition wins.
 pub(super) fn sign_of(store: &v1::Store) -> Sign {
     match store.state.as_str() {
-        _ if !store.away_since.is_empty() => Sign::bad("does not answer"),
-        "away" => Sign::bad("does not answer"),
+        _ if !store.away_since.is_empty() => Sign::bad("unreachable"),
+        "away" => Sign::bad("unreachable"),
         state @ ("taken over" | "lost") => Sign::bad(state),
-        _ if !store.error.is_empty() => Sign::bad("cannot be filled"),
+        _ if !store.error.is_empty() => Sign::bad("replication fails"),
         "whole" if store.behind_points > 0 => {
             let bytes = match store.behind_bytes {
                 0 => String::new(),
@@ -57,7 +57,7 @@ pub(super) fn sign_of(store: &v1::Store) -> Sign {
             };
             Sign::warn(format!("{} behind{bytes}", many(store.behind_points, "point")))
         }
-        "whole" => Sign::good("whole"),
+        "whole" => Sign::good("in sync"),
         state => Sign::warn(state),
     }
 }
@@ -193,10 +193,10 @@ mod tests {
         assert_eq!(
             words,
             [
-                ("good", "whole"),
+                ("good", "in sync"),
                 ("warn", "2 points behind"),
                 ("warn", "copying"),
-                ("bad", "does not answer")
+                ("bad", "unreachable")
             ]
         );
     }

@@ -13,7 +13,7 @@ const BEGUN: i64 = 10;
 
 pub(super) struct Progress {
     pub(super) percent: u64,
-    /// `3.4 TiB of 4.1 TiB, 310.0 MiB a second`
+    /// `3.4 TiB of 4.1 TiB, 310.0 MiB/s`
     pub(super) text: String,
     /// `about 12 min left`; empty if unknown.
     pub(super) left: String,
@@ -36,7 +36,7 @@ pub(super) fn progress(job: &v1::Job, now: Timestamp) -> Option<Progress> {
     if seconds >= BEGUN && done > 0 {
         let rate = done as f64 / seconds as f64;
         let left = (job.bytes_total - done) as f64 / rate;
-        progress.text = format!("{}, {} a second", progress.text, human::size(rate as u64));
+        progress.text = format!("{}, {}/s", progress.text, human::size(rate as u64));
         progress.left = format!("about {} left", human::age((left as i64).max(60)));
     }
     Some(progress)
@@ -78,7 +78,7 @@ pub(super) fn sign(job: &v1::Job) -> Sign {
     };
     let word = match job.state.as_str() {
         "queued" => "waiting",
-        "running" if job.cancel_requested => "ending",
+        "running" if job.cancel_requested => "cancelling",
         state => state,
     };
     Sign {
@@ -93,8 +93,8 @@ pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
     let counts = job.counts.unwrap_or_default();
     match (job.state.as_str(), job.kind.as_str()) {
         ("done", "verify") => match job.findings {
-            0 => String::from("nothing is wrong"),
-            findings => format!("{} wrong", many(findings, "thing")),
+            0 => String::from("no errors"),
+            findings => format!("{} found", many(findings, "verify error")),
         },
         ("done", "backup") if counts.bytes_logical > 0 => format!(
             "{} new of {}, {} stored",
@@ -109,7 +109,7 @@ pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
         ),
         ("queued", _) if !job.why.is_empty() => {
             format!(
-                "tries again at {}: {}",
+                "retries at {}: {}",
                 clock.short(&job.not_before),
                 clock.sentence(&job.why)
             )
@@ -165,7 +165,7 @@ pub(super) mod tests {
         let progress = |job: &v1::Job| progress(job, now);
         let known = progress(&job).unwrap();
         assert_eq!(known.percent, 25);
-        assert_eq!(known.text, "25.0 GiB of 100.0 GiB, 256.0 MiB a second");
+        assert_eq!(known.text, "25.0 GiB of 100.0 GiB, 256.0 MiB/s");
         assert_eq!(known.left, "about 5 min left");
         job.bytes_done = 0;
         assert_eq!(progress(&job).unwrap().left, "", "nobody can tell yet");
@@ -194,14 +194,9 @@ pub(super) mod tests {
         };
         for (kind, state, why, said) in [
             ("backup", "done", "", "3.0 GiB new of 61.0 GiB, 1.0 GiB stored"),
-            ("verify", "done", "", "nothing is wrong"),
+            ("verify", "done", "", "no errors"),
             ("backup", "failed", "disk root is gone", "disk root is gone"),
-            (
-                "backup",
-                "queued",
-                "kvm-1 is away",
-                "tries again at 03:20: kvm-1 is away",
-            ),
+            ("backup", "queued", "kvm-1 is away", "retries at 03:20: kvm-1 is away"),
             ("backup", "queued", "", ""),
         ] {
             assert_eq!(result(&job(kind, state, why), &clock), said);

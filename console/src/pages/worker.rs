@@ -32,17 +32,17 @@ struct Page {
 
 fn takers(row: &v1::Worker) -> String {
     match (row.slots, row.takers) {
-        (0, _) => String::from("It has no part of the index."),
+        (0, _) => String::from("It owns no index slots."),
         (slots, Some(0)) => format!(
-            "It has {} parts of the index, and no other worker can take them now.",
+            "It owns {} index slots, and no other worker can take them over now.",
             count(slots.into())
         ),
         (slots, Some(takers)) => format!(
-            "Other workers take its {} parts of the index: {} can.",
+            "Its {} index slots move to other workers ({} available).",
             count(slots.into()),
             count(takers.into())
         ),
-        (slots, None) => format!("It has {} parts of the index.", count(slots.into())),
+        (slots, None) => format!("It owns {} index slots.", count(slots.into())),
     }
 }
 
@@ -55,14 +55,14 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         ("Region", row.region.clone()),
         ("Labels", labels.collect::<Vec<_>>().join(", ")),
         (
-            "Reaches",
+            "Reachable stores",
             row.stores
                 .iter()
                 .map(|url| human::url(url))
                 .collect::<Vec<_>>()
                 .join(", "),
         ),
-        ("Others reach it at", row.serves.clone()),
+        ("Address", row.serves.clone()),
         ("Version", row.version.clone()),
     ];
     facts.retain(|(_, value)| !value.is_empty());
@@ -100,7 +100,7 @@ pub(crate) async fn drain(ask: Ask) -> Result<Reply, Trouble> {
 pub(crate) async fn remove(ask: Ask) -> Result<Reply, Trouble> {
     let name = ask.fields.get("name");
     if ask.fields.get("sure").trim() != name {
-        let why = "the name of the worker is not the one that was typed";
+        let why = "the typed name does not match the worker's name";
         return Err(Trouble::refused(Kind::Invalid, why, "go back, and type its name"));
     }
     let request = v1::RemoveWorkerRequest {

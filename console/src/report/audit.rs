@@ -327,9 +327,9 @@ impl Audit {
                 self.chain.head
             ),
             String::from(
-                "Access means tokens that were made or ended, and machines that joined or were removed. Every call shows its token, so a login makes no entry. Refused means that the cluster refused a change. The metric tresor_coordinator_requests_denied_total counts calls without a valid token or role.",
+                "Access means tokens that were created or revoked, and hosts that joined or were removed. Every call presents its token, so a login makes no entry. Refused means that the cluster refused a change. The metric tresor_coordinator_requests_denied_total counts calls without a valid token or role.",
             ),
-            String::from("Policies caused the removals by `cluster`."),
+            String::from("Removals by `cluster` come from retention policies."),
         ];
         notes.extend(self.head.notes.iter().cloned());
         notes

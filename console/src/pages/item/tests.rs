@@ -84,7 +84,7 @@ async fn an_item_that_is_not_safe_says_why_and_what_would_be_lost() {
     for part in [
         "Not safe: its last backup failed",
         "web has not answered since 02:31.",
-        "You can restore the point of 20 Dec 22:30. What changed in the 4 h 42 min since then would be lost.",
+        "You can restore the point of 20 Dec 22:30. The changes of the 4 h 42 min since then would be lost.",
         "Sunday 20 December 2026, 22:30",
         "The newest, 4 h ago.",
         "/restore?point=b1",
@@ -101,7 +101,7 @@ async fn another_point_can_be_chosen_and_all_are_in_a_table() {
     let cluster = cluster("web");
     let page = html(&cluster, "name=web&point=b2").await;
     assert!(
-        page.contains("/restore?point=b2") && page.contains("Held: web"),
+        page.contains("/restore?point=b2") && page.contains("Legal hold: web"),
         "{page}"
     );
     assert!(page.contains("action=\"/point/release\"") && !page.contains("action=\"/point/remove\""));
@@ -127,7 +127,7 @@ async fn a_name_that_two_items_have_leads_to_both() {
 
 #[tokio::test]
 async fn whoever_ends_a_protection_reads_what_becomes_of_the_points() {
-    let removes = "goes on removing points that it does not keep";
+    let removes = "still prunes its points";
     for (protected, policy) in [(true, "gold"), (true, ""), (false, "gold"), (false, "")] {
         let mut known = item("web");
         known.protected = protected;
@@ -135,7 +135,7 @@ async fn whoever_ends_a_protection_reads_what_becomes_of_the_points() {
         let cluster = cluster("web").answers("GetItem", &known);
         let page = html(&cluster, "name=web&vault=main").await;
         assert_eq!(page.contains(removes), !policy.is_empty(), "{page}");
-        assert_eq!(page.contains("stay until somebody removes them"), policy.is_empty());
+        assert_eq!(page.contains("stay until you remove them"), policy.is_empty());
     }
 }
 

@@ -49,7 +49,7 @@ async fn items_that_are_not_safe_come_first_with_their_reason() {
     let cluster = Cluster::new().answers("ListItems", &list(vec![item("web", "failing")], 2449));
     let page = html(&cluster, "q=web&from=50").await;
     for part in [
-        "2,449 items, those that are not safe first",
+        "2,449 items, unsafe ones first",
         "51 to 51 of 2,449",
         "13 of 14 days have a point",
         "200.0 GiB",
@@ -80,7 +80,7 @@ async fn a_page_of_fifty_rows_is_small() {
 #[tokio::test]
 async fn what_was_not_found_is_said() {
     let cluster = Cluster::new().answers("ListItems", &list(Vec::new(), 0));
-    assert!(html(&cluster, "q=nothing").await.contains("No item is like that."));
+    assert!(html(&cluster, "q=nothing").await.contains("No items match."));
 }
 
 #[test]

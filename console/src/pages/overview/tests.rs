@@ -19,7 +19,7 @@ fn the_first_sentence_answers_whether_everything_is_safe() {
         (counts(1, 1, 0), "1 of 2 items is not safe", "bad"),
         (counts(2418, 0, 0), "All 2,418 items are safe", "good"),
         (counts(1, 0, 0), "Your item is safe", "good"),
-        (counts(0, 0, 3), "Nothing is backed up by itself", "warn"),
+        (counts(0, 0, 3), "No backups are scheduled", "warn"),
     ] {
         let answer = answer(&counts).unwrap();
         assert_eq!((answer.title.as_str(), answer.tone), (title, tone));
@@ -27,7 +27,7 @@ fn the_first_sentence_answers_whether_everything_is_safe() {
     let some = answer(&counts(5, 0, 1)).unwrap();
     assert!(
         some.text
-            .ends_with("1 item has no policy, so it is backed up only when somebody asks.")
+            .ends_with("1 item has no policy, so it is backed up only on demand.")
     );
     assert_eq!(answer(&v1::ItemCounts::default()), None);
 }
@@ -137,7 +137,7 @@ fn whoever_has_nothing_yet_reads_what_to_do() {
     for part in ["Nothing is protected yet", "tresor vault create", "/protect"] {
         assert!(page.contains(part), "{part} is missing");
     }
-    assert!(!page.contains("What needs you"));
+    assert!(!page.contains("Needs attention"));
 }
 
 #[test]

@@ -138,11 +138,11 @@ async fn whoever_saves_what_somebody_else_has_changed_hears_it_and_can_save_agai
     let form = "key=00000000000000000000000000000007&edit=1&name=gold&called=gold&version=";
     let told = html(change(cluster.ask(&format!("{form}6"))).await);
     assert!(
-        told.contains("saving now replaces that") && told.contains("name=\"version\" value=\"7\""),
+        told.contains("Saving now overwrites") && told.contains("name=\"version\" value=\"7\""),
         "{told}"
     );
     let other = html(change(cluster.ask(&format!("{form}7"))).await);
-    assert!(!other.contains("saving now replaces that"), "{other}");
+    assert!(!other.contains("Saving now overwrites"), "{other}");
     let looks = html(show(cluster.ask("edit=1&name=gold&called=gold&version=6")).await);
     assert!(looks.contains("name=\"version\" value=\"6\""), "{looks}");
 }

@@ -49,7 +49,7 @@ pub(super) fn read(text: &str, needs_host: bool) -> Result<Vec<ItemSpec>, Wrong>
             _ => (None, line),
         };
         let Some((host, path)) = place(rest) else {
-            return Err(wrong(format!("{rest:?} is no disk. Write HOST:/PATH")));
+            return Err(wrong(format!("{rest:?} is not a disk path. Write HOST:/PATH")));
         };
         if needs_host && host.is_empty() && path.starts_with('/') {
             return Err(wrong(format!("{rest:?} names no host. Write HOST:{rest}")));

@@ -58,18 +58,14 @@ async fn the_page_says_what_would_happen() {
     )
     .await;
     for part in [
-        "2 machines that nobody protects",
+        "2 unprotected VMs found",
         "on kvm-7, running, 2 disks, 40.0 GiB",
         "2 items, about 40.0 GiB",
         "The first backups begin on Monday 21 December 2026, 06:30.",
     ] {
         assert!(page.contains(part), "{part} is missing in {page}");
     }
-    assert!(
-        html(&cluster, "q=kvm-7+mail")
-            .await
-            .contains("1 machine that nobody protects")
-    );
+    assert!(html(&cluster, "q=kvm-7+mail").await.contains("1 unprotected VM found"));
     let again = html(&cluster, "asked=1&lines=nonsense%0D%0Aa:/vm/db.img").await;
     assert!(
         again.contains("line 1: ") && again.contains("nonsense&#10;a:/vm/db.img&#10;"),

@@ -84,17 +84,19 @@ fn then(of: Of<'_>, host: &str) -> String {
     let target = of.requests.first().and_then(|request| request.machine.as_ref());
     match (of.way, target) {
         (Way::Over, _) => format!("Start {name} again when the job is done."),
-        (_, None) => String::from("No machine uses the new files before you say so."),
+        (_, None) => String::from("The new files are not attached to any VM."),
         (_, Some(target)) => {
             let start = match (target.start, of.requests.iter().any(|request| request.start_now)) {
-                (true, true) => "The machine starts at once.",
-                (true, false) => "The machine starts when it is complete.",
-                (false, _) => "The machine is not started.",
+                (true, true) => "Instant recovery: the VM starts at once.",
+                (true, false) => "The VM starts after the restore.",
+                (false, _) => "The VM is not started.",
             };
             match (target.same_identity, host_of(of.item)) {
-                (true, "") => format!("{start} It has the addresses of the old one, which must stay off."),
-                (true, old) => format!("{start} It has the addresses of the old one on {old}, which must stay off."),
-                (false, _) => format!("{start} It has addresses of its own on {host}, so both can run."),
+                (true, "") => format!("{start} It keeps the MAC addresses of the original VM, which must stay off."),
+                (true, old) => {
+                    format!("{start} It keeps the MAC addresses of the original VM on {old}, which must stay off.")
+                }
+                (false, _) => format!("{start} It gets new MAC addresses on {host}, so both VMs can run."),
             }
         }
     }
@@ -127,15 +129,15 @@ pub(super) fn sketch(of: Of<'_>, plan: Option<&v1::RestorePlan>, clock: &Clock) 
         writes: writes(of, host, disks),
         files: disks.iter().map(|disk| disk.path.clone()).collect(),
         replaces: match there.len() {
-            0 if is_over => format!("What the disks of {} hold now.", spec.name),
+            0 if is_over => format!("The current contents of the disks of {}.", spec.name),
             0 => String::new(),
             some => format!(
-                "{}, {}. What they hold now cannot be had back, unless a point has it.",
+                "{}, {}. Their current contents are lost, unless a recovery point has them.",
                 many(some as u64, "disk"),
                 human::size(there_bytes)
             ),
         },
-        loses: format!("What {} wrote after {time}", spec.name),
+        loses: format!("Changes to {} after {time}", spec.name),
         takes: match plan.map_or(0, |plan| plan.seconds) {
             0 => String::new(),
             seconds => about(seconds),

@@ -97,8 +97,8 @@ async fn two_clicks_restore_a_machine_of_a_dead_host_elsewhere() {
     for part in [
         "Restore to kvm-07",
         "the newest, 4 h ago",
-        "kvm-14, does not answer",
-        "What web wrote after 20 Dec 22:30",
+        "kvm-14, offline",
+        "Changes to web after 20 Dec 22:30",
         "/files?point=b1",
         "data-plan-now",
     ] {
@@ -129,7 +129,7 @@ async fn a_plan_says_what_is_read_written_and_replaced() {
         "22.0 GiB from vault main",
         "1 new file on kvm-07:",
         "/vm/web/root.raw",
-        "Nothing. The names are free, and there is room.",
+        "Nothing. The names are unused, and there is enough space.",
         "about 4 min",
         "tresor restore web --to kvm-07:/vm/web/",
     ] {
@@ -139,7 +139,7 @@ async fn a_plan_says_what_is_read_written_and_replaced() {
     let page = html(plan(cluster.ask("point=b1&where=over")).await);
     // One for each of its disks.
     assert!(
-        page.contains("2 disks, 80.0 GiB. What they hold now cannot be had back"),
+        page.contains("2 disks, 80.0 GiB. Their current contents are lost"),
         "{page}"
     );
     assert!(page.contains("Replace 2 disks on kvm-14"));
@@ -205,7 +205,7 @@ async fn nobody_guesses_whose_disks_are_replaced() {
     assert!(matches!(start(cluster.ask(&form)).await, Err(Trouble::Refused { .. })));
     assert!(cluster.asked::<v1::StartRestoreRequest>("StartRestore").is_empty());
     let page = html(plan(cluster.ask("point=b1&where=over")).await);
-    assert!(page.contains("nobody knows on which host"), "{page}");
+    assert!(page.contains("the current host of the item"), "{page}");
     // The only host has them.
     let one = v1::ListWorkersResponse {
         workers: vec![worker("here", "ready", 0)],

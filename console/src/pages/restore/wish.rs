@@ -74,7 +74,7 @@ fn networks(text: &str) -> Result<BTreeMap<String, String>, Trouble> {
             kind: Kind::Invalid,
             field: String::from("networks"),
             message: format!("{pair:?} has no ="),
-            hint: String::from("write OLD=NEW: the network of the old machine, and one of the host"),
+            hint: String::from("write OLD=NEW: the original VM's network, and a network of the target host"),
         })?;
         Ok((old.trim().to_owned(), new.trim().to_owned()))
     };
@@ -155,10 +155,10 @@ impl Wish {
             return Err(Trouble::refused(Kind::Invalid, "no host is chosen", hint));
         }
         if self.way == Way::Over && is_machine(item) && !self.disk.is_empty() {
-            let hint = "restore the disk to a new file, or all of the machine";
+            let hint = "restore the disk to a new file, or restore the whole VM";
             return Err(Trouble::refused(
                 Kind::Invalid,
-                "a machine is replaced as a whole",
+                "a VM can only be replaced as a whole",
                 hint,
             ));
         }
@@ -213,7 +213,7 @@ impl Wish {
                 let hint = "restore it to new files";
                 Err(Trouble::refused(
                     Kind::Invalid,
-                    "nobody knows where its own disks are",
+                    "the location of the item's disks is unknown",
                     hint,
                 ))
             }

@@ -73,7 +73,7 @@ async fn all_machines_of_a_dead_host_come_back_where_others_run() {
     for part in [
         "Restore 3 items of kvm-14",
         "no recovery point of crm-new",
-        "3 new machines on 2 hosts",
+        "3 new VMs on 2 hosts",
         "data-part=\"to-a2\">kvm-09<",
     ] {
         assert!(page.contains(part), "{part} is missing in {page}");
@@ -205,7 +205,7 @@ async fn the_plan_adds_up_what_workers_say() {
     // Each of two hosts has four of the eight, and they take 20 minutes. All take 50.
     for part in [
         "80.0 GiB",
-        "Workers looked at 8 of 20.",
+        "Workers checked 8 of 20.",
         "about 50 min",
         "Restore 20 items",
     ] {

@@ -47,7 +47,7 @@ impl Capacity {
             _ => String::new(),
         };
         (
-            format!("Backups read {read} of disks and put {stored} into stores: {growth}{full}."),
+            format!("Backups read {read} from disks and uploaded {stored}: {growth}{full}."),
             Tone::Plain,
         )
     }
@@ -57,14 +57,14 @@ impl Capacity {
         let totals = &self.totals;
         let mut facts = vec![
             ("protected disks", bytes(totals.bytes_logical)),
-            ("put into stores ever", bytes(totals.bytes_stored_ever)),
-            ("read in the window", bytes(Some(totals.moved.bytes_read))),
-            ("new in the window", bytes(Some(totals.moved.bytes_new))),
-            ("put in the window", bytes(Some(totals.moved.bytes_stored))),
-            ("read ÷ new", Cell::of(totals.dedup_ratio, times)),
-            ("new ÷ put", Cell::of(totals.compression_ratio, times)),
-            ("put a day", bytes(totals.bytes_stored_per_day)),
-            ("put a month", bytes(totals.bytes_stored_per_month)),
+            ("uploaded in total", bytes(totals.bytes_stored_ever)),
+            ("read in window", bytes(Some(totals.moved.bytes_read))),
+            ("new in window", bytes(Some(totals.moved.bytes_new))),
+            ("uploaded in window", bytes(Some(totals.moved.bytes_stored))),
+            ("deduplication ratio", Cell::of(totals.dedup_ratio, times)),
+            ("compression ratio", Cell::of(totals.compression_ratio, times)),
+            ("uploaded per day", bytes(totals.bytes_stored_per_day)),
+            ("uploaded per month", bytes(totals.bytes_stored_per_month)),
         ];
         if totals.capacity.is_some() {
             facts.push(("until full", Cell::of(totals.days_until_full, days)));
@@ -92,7 +92,7 @@ impl Capacity {
     fn notes(&self) -> Vec<String> {
         let mut notes = vec![
             String::from(
-                "Put counts all bytes that successful jobs wrote to stores, including catalogues. What failed attempts wrote is unknown. The number does not shrink when space is freed, so a store may now contain less.",
+                "Put counts all bytes that successful jobs uploaded, including catalogues. Uploads of failed attempts are unknown. Garbage collection does not lower the number, so a store may now contain less.",
             ),
             String::from(
                 "Read counts the bytes that successful backups read from disks, without holes. New is the part that the vault did not have yet, before compression. Both include backups whose points no longer exist.",
@@ -101,7 +101,7 @@ impl Capacity {
         let unknown = self.totals.items_of_unknown_size;
         if unknown > 0 {
             notes.push(format!(
-                "Protected disks have the sizes that the newest backup found. Not counted, because no backup is remembered: {}.",
+                "Protected disks have the sizes that the newest backup found. Not counted, because the job history has no backup: {}.",
                 human::many(usize::try_from(unknown).unwrap_or(usize::MAX), "item")
             ));
         }
@@ -145,7 +145,7 @@ impl Capacity {
             });
         }
         Days {
-            title: "Bytes put by day, by vault",
+            title: "Bytes uploaded by day, by vault",
             days: self.days.iter().map(|day| day.day.clone()).collect(),
             series,
             read: human::size,
@@ -172,7 +172,7 @@ impl Capacity {
         let mut sections = vec![
             Section::Days(self.by_day()),
             Section::Numbers(self.days_grid()),
-            Section::bars("Items that put most in the window", growers, human::size),
+            Section::bars("Items with the most uploads in the window", growers, human::size),
             Section::bars("Largest items by size of disks", largest, human::size),
             Section::Grid(self.vaults_grid()),
         ];

@@ -125,7 +125,7 @@ impl Protection {
             Section::Numbers(self.days_grid()),
             Section::bars("Items by state", states.clone(), human::count),
             numbers("states", "Items by state", "state, >items", &states),
-            Section::bars("Items by longest time without a newer point", rpo.clone(), human::count),
+            Section::bars("Items by achieved RPO", rpo.clone(), human::count),
             numbers("rpo", "Items by RPO", "rpo, >items", &rpo),
             Section::Grid(self.items_grid()),
         ]

@@ -37,7 +37,7 @@ fn long_a_file_is_found_and_saved_by_clicks() {
     let console = console(&cluster, &door.each_ref().map(String::as_str));
     browser.open(&console.at("/item?name=web"));
     sign_in(&mut browser, &token(&cluster, "restorer"));
-    browser.click("Files…");
+    browser.click("File-level restore…");
     browser.click_within(BOOT_MAX, "etc");
     browser.reads("hostname");
     assert_eq!(saved(&mut browser, "hostname"), "web-03\n");

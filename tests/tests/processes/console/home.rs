@@ -42,7 +42,7 @@ fn a_disk_is_protected_backed_up_and_restored_by_clicks() {
 
     browser.open(&console.link);
     browser.reads("Nothing is protected yet");
-    browser.reads("Schedules rest");
+    browser.reads("Schedules do not run");
     assert!(!browser.address().contains("key="), "the key stays in the address");
     protect(&mut browser, &format!("{}:{}", host_name(), disk.display()), "daily");
     browser.click("Back up now");
@@ -61,9 +61,9 @@ fn a_disk_is_protected_backed_up_and_restored_by_clicks() {
 
     browser.click("Items");
     browser.click("Restore…");
-    browser.reads("Nothing. The names are free, and there is room.");
+    browser.reads("Nothing. The names are unused, and there is enough space.");
     let to = folder.path().join("back");
-    browser.fill("Folder", to.to_str().unwrap());
+    browser.fill("Directory", to.to_str().unwrap());
     browser.click(&format!("Restore to {}", host_name()));
     browser.reads("3.0 MiB of disk");
     let restored = std::fs::read_dir(&to).unwrap().next().unwrap().unwrap().path();
@@ -76,7 +76,7 @@ fn a_disk_is_protected_backed_up_and_restored_by_clicks() {
     std::fs::write(&disk, vec![0; bytes.len()]).unwrap();
     browser.click("Items");
     browser.click("Restore…");
-    browser.click("Over its own disks");
+    browser.click("Overwrite the original disks");
     browser.reads("Replace 1 disk");
     let is_off = "document.querySelector('[data-part=plan] .b').disabled";
     assert_eq!(browser.eval(is_off), true);
@@ -136,7 +136,7 @@ fn long_a_node_that_starts_takes_over_from_the_console() {
     let home = folder.path().join("home");
     let console = Console::start(&home, (&[], &[]), &folder.path().join("console.log"));
     browser.open(&console.link);
-    browser.reads("Schedules rest");
+    browser.reads("Schedules do not run");
     let log = folder.path().join("node.log");
     let node = Process::start(command(&home, None, &["node", "start"]), &log);
     until("the node runs", || {
@@ -145,10 +145,10 @@ fn long_a_node_that_starts_takes_over_from_the_console() {
     });
     browser.open(&console.at("/"));
     browser.reads("Overview");
-    assert!(!browser.text().contains("Schedules rest"), "{}", browser.text());
+    assert!(!browser.text().contains("Schedules do not run"), "{}", browser.text());
 
     // And the console is the node again when that one ends.
     node.kill();
     browser.open(&console.at("/"));
-    browser.reads("Schedules rest");
+    browser.reads("Schedules do not run");
 }

@@ -58,7 +58,7 @@ impl Console {
 fn protect(browser: &mut Browser, disk: &str, policy: &str) {
     browser.click("Items");
     browser.click("Protect more…");
-    browser.fill("Disks, one a line", disk);
+    browser.fill("Disks, one per line", disk);
     browser.choose("Policy", policy);
     browser.click("Protect 1 item");
     browser.reads("Disks");
@@ -90,7 +90,7 @@ fn saved(browser: &mut Browser, link: &str) -> String {
 /// Gets what an auditor wants to keep: Audit, Save as HTML. It has to name all of these.
 fn prove(browser: &mut Browser, wanted: &[&str]) {
     browser.click("Audit");
-    browser.reads("The trail is whole");
+    browser.reads("The audit trail is intact");
     browser.click("Save as HTML");
     let saved = saved(browser, "Save as HTML");
     for wanted in wanted {

@@ -70,8 +70,8 @@ fn long_a_dead_hosts_items_come_back_elsewhere_by_clicks() {
     browser.reads("w1");
     assert!(browser.address().ends_with("/item?name=web"), "{}", browser.address());
     browser.click("Restore…");
-    browser.fill("Folder", &cluster.text("one"));
-    browser.reads("Nothing. The names are free, and there is room.");
+    browser.fill("Directory", &cluster.text("one"));
+    browser.reads("Nothing. The names are unused, and there is enough space.");
     browser.click("Restore to w2");
     browser.reads("of disk, ");
 
@@ -81,9 +81,9 @@ fn long_a_dead_hosts_items_come_back_elsewhere_by_clicks() {
     browser.click("Restore them elsewhere…");
     browser.reads("Restore 2 items of w1");
     std::fs::create_dir(cluster.path("all")).unwrap();
-    browser.click("Another folder");
-    browser.fill("Each gets a folder", &cluster.text("all"));
-    browser.reads("Nothing. The names are free, and there is room.");
+    browser.click("Another directory");
+    browser.fill("Each item gets a subdirectory", &cluster.text("all"));
+    browser.reads("Nothing. The names are unused, and there is enough space.");
     browser.click("Restore 2 items");
     browser.reads("Jobs");
     for (item, bytes) in items {
@@ -167,7 +167,7 @@ fn long_people_may_do_what_their_role_allows_until_their_session_ends() {
 
     browser.open(&console.at("/items"));
     sign_in(&mut browser, "tresor_api_00");
-    browser.reads("This is no token");
+    browser.reads("This is not a token");
     sign_in(&mut browser, &token(&cluster, "read-only"));
     browser.reads("1 item");
     browser.open(&console.at("/item?name=web"));
@@ -176,7 +176,7 @@ fn long_people_may_do_what_their_role_allows_until_their_session_ends() {
     assert!(why.as_str().unwrap().contains("your role is read-only"), "{why}");
     browser.complaints();
     browser.open(&console.at("/protect"));
-    browser.reads("You may not do this");
+    browser.reads("Permission denied");
     assert_eq!(browser.faults(), Vec::<String>::new());
 
     // Signed out here, the session counts nowhere.
