@@ -1,15 +1,15 @@
-//! Disks that a restore in place has begun to write, and has not finished.
+//! Tracks disks whose in-place restore has begun but not finished.
 //!
-//! The **edges** of such a disk, its first 128 KiB and its last 64 KiB, read as zeros, so that it cannot boot. Only the first sector has something else: a text that says
-//! what the disk is. So no backup takes it for the machine's disk, whichever host sees it.
-//! While the edges leave the disk, and while they come back, a part of them may be there. The mark is there before that, and goes after it.
+//! The **edges** of such a disk (its first 128 KiB and last 64 KiB) are zeroed, so that it cannot boot. Only the first sector holds a text,
+//! the **mark**. So no backup on any host takes it for the VM's disk. The edges may be partly present while they are zeroed or written back.
+//! The mark is written before that and removed after it.
 //!
-//! The folder of the worker has a list of these disks, for people. The commands of a home use the list of its worker, because each may finish what the other has begun.
-//! An entry also keeps the edges as they were:
+//! The worker's directory lists these disks for operators. Standalone commands share the list of their home's worker, because each may
+//! finish the other's restore. An entry also keeps the original edges:
 //! ```text
 //! unfinished/ID     a line of JSON, then the edges
 //! ```
-//! ◆ The disk decides whether it is unfinished, not the list. Whoever restores a disk that somebody has finished otherwise, or made anew, loses what was written since.
+//! ◆ The mark decides whether a disk is unfinished, not the list. Restoring a disk that was finished or recreated elsewhere would lose later writes.
 
 use std::path::{Path, PathBuf};
 
@@ -21,25 +21,24 @@ use tresor_vocabulary::ids::{PointId, hex, random_bytes, unhex};
 
 use crate::source::{DiskFormat, first_sector, other_by_name};
 
-/// Bytes of a disk's beginning that are written last. File systems and tables of partitions say there what they are.
+/// Bytes at the start of a disk that are written last. They hold partition tables and file system signatures.
 pub const HEAD: u64 = 128 << 10;
 /// The same at its end, where the second copy of a GPT is.
 pub const TAIL: u64 = 64 << 10;
-/// The smallest write that a disk does whole or not at all.
+/// The unit of atomic writes.
 pub const SECTOR: usize = 512;
-/// How the text begins.
 const MAGIC: &[u8] = b"Tresor has begun to restore this disk, and has not finished. Restore it again.\n";
 
-/// What the first sector of an unfinished disk says.
+/// The content of an unfinished disk's first sector.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// Drawn for this restore.
+    /// Random id of this restore.
     pub id: String,
-    /// The point that the disk was to become.
+    /// The point being restored.
     pub point: String,
-    /// When it began, RFC 3339.
+    /// Start time, RFC 3339.
     pub since: String,
-    /// By a key of the vault, so that no guest can write it.
+    /// Keyed with a vault key, so that no guest can forge it.
     tag: String,
 }
 
@@ -54,7 +53,7 @@ impl Mark {
         }
     }
 
-    /// Whether a restore from this vault has made it.
+    /// Whether a restore from this vault wrote the mark.
     pub fn is_of(&self, ids: &IdKeys) -> bool {
         self.tag == tag_of(&self.id, ids)
     }
@@ -66,39 +65,36 @@ impl Mark {
         sector.into()
     }
 
-    /// Reads the first sector of a disk; none: it is finished, or was never begun.
+    /// Parses the first sector of a disk. `None` means that no restore is unfinished.
     pub fn of(beginning: &[u8]) -> Option<Self> {
         let text = beginning.strip_prefix(MAGIC)?;
         let text = text.split(|byte| *byte == 0).next()?;
         let mark: Self = serde_json::from_slice(text).ok()?;
-        // It becomes the name of a file.
+        // Validate the id, because it becomes a file name.
         unhex::<8>(&mark.id).map(|_| mark)
     }
 }
 
-/// What says that a mark is of a vault: as if its id were a chunk, though none is so short.
+/// Authenticates a mark for a vault by hashing its id like a chunk. No real chunk is that short.
 fn tag_of(id: &str, ids: &IdKeys) -> String {
     hex(&ids.chunk(id.as_bytes()).0[..8])
 }
 
-/// Whether the edges of a disk have nothing but a mark. Of another vault's mark nobody can say whether a guest wrote it, to escape its backups. With these zeros its disk is
-/// of no use to it.
+/// Whether the edges are zero except for the mark's sector. A guest could forge another vault's mark to escape its backups.
+/// But with zeroed edges its disk is useless to it.
 pub fn are_blank(head: &[u8], tail: &[u8]) -> bool {
     head.get(SECTOR..).is_some_and(is_zero) && is_zero(tail)
 }
 
-/// An unfinished disk, for people.
+/// Describes an unfinished disk for operators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// What is on the disk.
     pub mark: Mark,
-    /// Where it is.
     pub path: String,
-    /// How its bytes lie there: the name of a [`DiskFormat`].
+    /// The name of a [`DiskFormat`].
     pub format: String,
-    /// Its name in the point.
+    /// The disk's name in the point.
     pub disk: String,
-    /// The item of that point.
     pub item: String,
 }
 
@@ -111,21 +107,20 @@ impl Entry {
     }
 }
 
-/// The list of a worker.
+/// A worker's list of unfinished disks.
 #[derive(Debug, Clone)]
 pub struct Unfinished {
     folder: PathBuf,
 }
 
 impl Unfinished {
-    /// That in a worker's folder.
     pub fn of(worker: &Path) -> Self {
         Self {
             folder: worker.join("unfinished"),
         }
     }
 
-    /// Takes a disk down, durably, with its edges as they are.
+    /// Durably records a disk with its current edges.
     pub fn enter(&self, entry: &Entry, edges: &[u8]) -> std::io::Result<()> {
         durable::make_folder(&self.folder)?;
         let mut bytes = serde_json::to_vec(entry)?;
@@ -142,7 +137,7 @@ impl Unfinished {
         Some((entry, bytes))
     }
 
-    /// The edges that a disk had; none: this list does not have it.
+    /// The saved edges of a disk, if the list has it.
     pub fn edges(&self, mark: &Mark) -> Option<Vec<u8>> {
         Self::read(&self.folder.join(&mark.id)).map(|(_, edges)| edges)
     }
@@ -154,7 +149,7 @@ impl Unfinished {
         entries
     }
 
-    /// All entries as they were written, the oldest first. This looks at no disk.
+    /// All recorded entries, the oldest first. Reads none of the disks.
     pub fn noted(&self) -> Vec<Entry> {
         let files = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
         let entries = files.filter_map(|file| Some(Self::read(&file.path())?.0));
@@ -163,7 +158,7 @@ impl Unfinished {
         entries
     }
 
-    /// Forgets what was said of a disk that is complete now.
+    /// Removes the entries of a disk whose restore is complete.
     pub fn leave(&self, path: &Path) {
         let path = path.to_string_lossy();
         let files = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
@@ -176,7 +171,7 @@ impl Unfinished {
     }
 }
 
-/// Whether a disk still has a mark. One that cannot be read counts as its note says, unless it is gone.
+/// Whether a disk still has a mark. An unreadable disk counts as marked, unless it no longer exists.
 fn is_marked(entry: &Entry) -> bool {
     let path = Path::new(&entry.path);
     let format = entry.format.parse::<DiskFormat>();

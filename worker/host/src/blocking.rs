@@ -1,19 +1,16 @@
-//! Runs blocking calls on other threads. Also has locks that nobody holds for long.
+//! Runs blocking calls on other threads, and locks short-lived mutexes.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 use tresor_storage::tasks::finished;
 
-/// What a mutex guards, also after a panic: nothing under these locks panics half way.
+/// Locks a mutex and ignores poisoning. No code under these locks panics halfway through an update.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs `call` on a thread that may block, inside the span of who asks. If the future is dropped the call still ends, unheard.
-///
-/// # Panics
-/// If the call panics.
+/// Runs `call` on the blocking pool, in the caller's span. A panic propagates. If the future is dropped, the call still runs to its end.
 pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
     let span = tracing::Span::current();
     match finished(tokio::task::spawn_blocking(move || span.in_scope(call)).await) {
@@ -23,18 +20,12 @@ pub async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// As [`blocking`], on a thread of its own. This is for a call that may hang: on the threads for all blocking calls it would hold up others.
-///
-/// # Errors
-/// The system's, if there is no room for a thread.
-///
-/// # Panics
-/// If the call panics.
+/// Like [`blocking`], but on a dedicated thread, so that a call that hangs does not starve the pool. Fails if no thread can be spawned.
 pub async fn alone<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> std::io::Result<T> {
     let span = tracing::Span::current();
     let (tell, told) = oneshot::channel();
     let call = move || {
-        // Perhaps nobody wants to know any more.
+        // The caller may have stopped waiting.
         let _ = tell.send(span.in_scope(call));
     };
     let thread = std::thread::Builder::new().name(String::from("alone")).spawn(call)?;

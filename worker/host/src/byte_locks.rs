@@ -1,4 +1,4 @@
-//! Locks on bytes of a file. They belong to the open file, and end with it: `F_OFD_SETLK` of `fcntl(2)`.
+//! Byte-range locks that belong to an open file and end with it: `F_OFD_SETLK` of `fcntl(2)`.
 
 use std::fs::File;
 use std::io;
@@ -8,16 +8,15 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
-/// What a lock bears beside itself.
+/// The mode of a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beside {
-    /// Others like it.
     Shared,
-    /// None. The file must be open for writing.
+    /// Exclusive. The file must be open for writing.
     Alone,
 }
 
-/// Whether somebody else has a lock on any of the bytes. On a file system without locks nobody has.
+/// Whether another open file holds a lock on any of the bytes. False on a file system without locks.
 pub fn is_locked(file: &File, bytes: &RangeInclusive<i64>) -> io::Result<bool> {
     let mut lock = description(bytes, Beside::Alone);
     match fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock)) {
@@ -27,10 +26,7 @@ pub fn is_locked(file: &File, bytes: &RangeInclusive<i64>) -> io::Result<bool> {
     }
 }
 
-/// Locks the bytes. False if somebody else has a lock that does not bear it.
-///
-/// # Errors
-/// Those of the operating system; among them that the file system has no locks.
+/// Locks the bytes. Returns `false` on a conflicting lock. Fails on a file system without locks.
 pub fn lock(file: &File, bytes: &RangeInclusive<i64>, beside: Beside) -> io::Result<bool> {
     match fcntl(file, FcntlArg::F_OFD_SETLK(&description(bytes, beside))) {
         Ok(_) => Ok(true),

@@ -1,24 +1,21 @@
 //! Ranges of a disk and the algebra of sets of them. Pure.
 //!
-//! A *set* is a slice of extents that is ascending, disjoint and without neighbours that touch, none of them empty: what [`normalise`] returns. Every
+//! A *set* is a slice of non-empty extents that are ascending, disjoint and not adjacent, as [`normalise`] returns it. Every
 //! function here takes and returns sets unless it says otherwise.
 
-/// A range of a disk, bytes; multiples of nothing in particular.
+/// A byte range of a disk. It may be unaligned or empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Extent {
-    /// Where it starts.
     pub offset: u64,
-    /// How long it is; may be zero.
     pub length: u64,
 }
 
 impl Extent {
-    /// Makes one of an offset and a length.
     pub const fn new(offset: u64, length: u64) -> Self {
         Self { offset, length }
     }
 
-    /// Makes one of where it starts and where it ends; empty if `end` is not after `start`.
+    /// Empty if `end` is not after `start`.
     pub const fn between(start: u64, end: u64) -> Self {
         Self {
             offset: start,
@@ -26,25 +23,21 @@ impl Extent {
         }
     }
 
-    /// The first byte after it. Saturates, so that a foreign length cannot wrap.
+    /// The exclusive end. Saturates, so that an untrusted length cannot wrap.
     pub const fn end(&self) -> u64 {
         self.offset.saturating_add(self.length)
     }
 
-    /// Whether it has no bytes.
     pub const fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// What both have; empty if they are apart.
+    /// The intersection; empty if the two do not overlap.
     pub fn clip(&self, other: Self) -> Self {
         Self::between(self.offset.max(other.offset), self.end().min(other.end()))
     }
 
-    /// The smallest extent of whole units that covers it, cut at `size`. An empty extent stays empty.
-    ///
-    /// # Panics
-    /// If `unit` is zero.
+    /// Rounds outward to multiples of `unit`, capped at `size`. An empty extent stays empty. Panics if `unit` is zero.
     pub fn align(&self, unit: u64, size: u64) -> Self {
         if self.is_empty() {
             return *self;
@@ -76,12 +69,10 @@ pub fn is_normal(extents: &[Extent]) -> bool {
     extents.iter().all(|e| !e.is_empty()) && extents.windows(2).all(|pair| pair[0].end() < pair[1].offset)
 }
 
-/// What is in either set.
 pub fn union(a: &[Extent], b: &[Extent]) -> Vec<Extent> {
     normalise([a, b].concat())
 }
 
-/// What is in both sets.
 pub fn intersect(a: &[Extent], b: &[Extent]) -> Vec<Extent> {
     let (mut i, mut j) = (0, 0);
     let mut set = Vec::new();
@@ -99,7 +90,7 @@ pub fn intersect(a: &[Extent], b: &[Extent]) -> Vec<Extent> {
     set
 }
 
-/// What of `within` is not in the set: its holes.
+/// The holes of the set inside `within`.
 pub fn complement(set: &[Extent], within: Extent) -> Vec<Extent> {
     let mut holes = Vec::new();
     let mut at = within.offset;
@@ -119,15 +110,11 @@ pub fn complement(set: &[Extent], within: Extent) -> Vec<Extent> {
     holes
 }
 
-/// The set grown to whole units (grains, segments), cut at `size`.
-///
-/// # Panics
-/// If `unit` is zero.
+/// Rounds the set outward to multiples of `unit` (grains, segments), capped at `size`. Panics if `unit` is zero.
 pub fn align(set: &[Extent], unit: u64, size: u64) -> Vec<Extent> {
     normalise(set.iter().map(|e| e.align(unit, size)).collect())
 }
 
-/// Sum of the lengths.
 pub fn length(set: &[Extent]) -> u64 {
     set.iter().fold(0, |sum, e| sum.saturating_add(e.length))
 }

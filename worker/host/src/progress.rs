@@ -1,23 +1,22 @@
-//! The progress of a job, and where its time goes. Tasks count each segment and frame, but not each chunk. Everybody may read the numbers.
+//! Progress counters and stage timings of a job. Tasks count per segment and frame, not per chunk. Any task may read the numbers.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use crate::blocking::lock;
 
-/// How long a pipeline spends in each stage. Many segments are in a stage at once, and the time of each counts. So a
-/// stage's seconds in one second say how many segments were in it on average.
+/// A timed pipeline stage. The times of concurrent segments add up, so a stage's seconds per second give its average concurrency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// A segment of a disk is read.
     Read,
-    /// A segment is compared by its fingerprint, or cut and named; waiting for a core included.
+    /// A segment is compared by its fingerprint, or chunked and hashed. Includes the wait for a core.
     Cut,
-    /// The index is asked for the chunks of a segment.
+    /// A segment's chunks are looked up in the index.
     Lookup,
     /// The packer waits for the next frame to be compressed.
     Compress,
-    /// A frame is sealed into a pack; waiting for a pack that is being put included.
+    /// A frame is sealed into a pack. Includes the wait for a pack upload.
     Pack,
     /// Frames are fetched from the store (restore).
     Fetch,
@@ -26,7 +25,6 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// All of them.
     pub const ALL: [Self; 7] = [
         Self::Read,
         Self::Cut,
@@ -37,7 +35,6 @@ impl Stage {
         Self::Write,
     ];
 
-    /// Its word.
     pub fn word(self) -> &'static str {
         match self {
             Self::Read => "read",
@@ -51,43 +48,40 @@ impl Stage {
     }
 }
 
-/// What the index said of ids that it was asked for.
+/// Counts of index lookups by result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Lookups {
     /// Stored already.
     pub known: u64,
-    /// Stored by nobody.
+    /// Not stored yet.
     pub new: u64,
     /// Another session is storing it.
     pub reserved: u64,
-    /// Asked for, and not answered: counted as new.
+    /// The index did not answer, so the chunk is treated as new.
     pub unanswered: u64,
 }
 
-/// Counters of one job.
 #[derive(Debug, Default)]
 pub struct Progress(Mutex<ProgressSnapshot>);
 
-/// What [`Progress`] says at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ProgressSnapshot {
-    /// Bytes of all disks, holes counted; 0 while not known.
+    /// Size of all disks including holes; 0 while unknown.
     pub bytes_total: u64,
-    /// Bytes dealt with, holes counted.
+    /// Bytes processed, including holes.
     pub bytes_done: u64,
     /// Bytes read (backup) or written (restore).
     pub bytes_read: u64,
     /// Plaintext of new chunks.
     pub bytes_new: u64,
-    /// Bytes put to the store (backup) or fetched from it (restore).
+    /// Bytes uploaded to the store (backup) or fetched from it (restore).
     pub bytes_stored: u64,
-    /// Bytes of holes, those among them that were read and found zero (backup).
+    /// Bytes of holes, including ranges that were read and found to be zero (backup).
     pub bytes_hole: u64,
-    /// Bytes that the parent or the index had (backup).
+    /// Bytes deduplicated against the parent or the index (backup).
     pub bytes_known: u64,
-    /// What the index said.
     pub lookups: Lookups,
-    /// Ids that the index took.
+    /// Chunk ids inserted into the index.
     pub ids_inserted: u64,
     /// Frames that are compressed, or wait for the packer.
     pub frames_waiting: u64,
@@ -96,7 +90,6 @@ pub struct ProgressSnapshot {
 }
 
 impl ProgressSnapshot {
-    /// Adds the numbers of another job.
     pub fn add(&mut self, more: &Self) {
         self.bytes_total += more.bytes_total;
         self.bytes_done += more.bytes_done;
@@ -117,7 +110,7 @@ impl ProgressSnapshot {
     }
 }
 
-/// Time that is spent in a stage until this is dropped.
+/// A guard that adds its lifetime to the time of a stage.
 #[derive(Debug)]
 pub struct InStage<'p> {
     progress: &'p Progress,
@@ -132,44 +125,38 @@ impl Drop for InStage<'_> {
 }
 
 impl Progress {
-    /// Sets the sum.
     pub fn set_total(&self, bytes: u64) {
         lock(&self.0).bytes_total = bytes;
     }
 
-    /// More is dealt with.
     pub fn add_done(&self, bytes: u64) {
         lock(&self.0).bytes_done += bytes;
     }
 
-    /// So much is not dealt with after all.
+    /// Undoes `add_done` for these bytes.
     pub fn take_back(&self, bytes: u64) {
         lock(&self.0).bytes_done -= bytes;
     }
 
-    /// More was read or written.
     pub fn add_read(&self, bytes: u64) {
         lock(&self.0).bytes_read += bytes;
     }
 
-    /// More was new.
     pub fn add_new(&self, bytes: u64) {
         lock(&self.0).bytes_new += bytes;
     }
 
-    /// More was put or fetched.
     pub fn add_stored(&self, bytes: u64) {
         lock(&self.0).bytes_stored += bytes;
     }
 
-    /// More were holes, and more was known.
+    /// Counts bytes that needed no upload: holes and deduplicated data.
     pub fn add_spared(&self, holes: u64, known: u64) {
         let mut now = lock(&self.0);
         now.bytes_hole += holes;
         now.bytes_known += known;
     }
 
-    /// The index was asked for the ids of a segment.
     pub fn add_lookups(&self, lookups: Lookups) {
         lock(&self.0).add(&ProgressSnapshot {
             lookups,
@@ -177,22 +164,20 @@ impl Progress {
         });
     }
 
-    /// The index took the ids of a pack.
     pub fn add_inserted(&self, ids: u64) {
         lock(&self.0).ids_inserted += ids;
     }
 
-    /// One more frame is on its way to the packer.
+    /// Counts a frame as waiting for the packer, until `frame_ends`.
     pub fn frame_begins(&self) {
         lock(&self.0).frames_waiting += 1;
     }
 
-    /// The packer has taken one.
     pub fn frame_ends(&self) {
         lock(&self.0).frames_waiting -= 1;
     }
 
-    /// Counts time in a stage until the answer is dropped.
+    /// Times a stage until the returned guard is dropped.
     pub fn time(&self, stage: Stage) -> InStage<'_> {
         InStage {
             progress: self,
@@ -206,7 +191,6 @@ impl Progress {
         lock(&self.0).stage_micros[stage as usize] += micros;
     }
 
-    /// The numbers now.
     pub fn snapshot(&self) -> ProgressSnapshot {
         *lock(&self.0)
     }

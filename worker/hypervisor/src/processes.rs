@@ -1,13 +1,13 @@
-//! The processes that work for jobs on this host. Each outlives the worker that started it, and the next worker finds it here.
+//! The registry of detached job processes on this host. Each outlives the worker that started it, and the next worker finds it here.
 //!
 //! ```text
 //! FOLDER/apart/JOB-POINT/      one for each job; the point that it reads, in hexadecimal
 //! FOLDER/apart/JOB-POINT/s     a socket, where the process listens to its worker
 //! FOLDER/apart/JOB-POINT/need  what needs the point still, for people: a machine whose disk is not complete without it
 //! ```
-//! ◆ The folder is there before the process begins, and goes after it has ended. So no worker forgets a process. As long as it is there, no failure ends the job, and the log
-//! keeps the point. A folder with a need outlasts its process: the next attempt starts another one. So does one with notes of a machine, until the log knows that its job has
-//! ended.
+//! ◆ The directory is created before the process starts and removed after it ends, so no worker loses track of a process.
+//! While it exists, no failure ends the job, and the log keeps the point. With a `need` file it outlasts its process, and the next attempt
+//! starts another. With a VM's state file it stays until the log records the job's end.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,26 +29,25 @@ use crate::files;
 use crate::live::instant_restore::{has_machine, is_needed};
 use crate::port::{Beat, LeaseId};
 
-/// The file that says what needs a point.
 const NEED: &str = "need";
-/// How long a process may take to end.
+/// Timeout for a process to exit.
 const END_MAX: Duration = Duration::from_secs(20);
 
-/// A process, by its job and the point that it reads: a log that lost its newest entries gives numbers of jobs again.
+/// Identifies a process by job and point. The job id alone is ambiguous, because a log that lost its newest entries reuses ids.
 pub type Process = (JobId, PointId);
 
-/// What any worker may say to a process, in a connection of its own. The process answers whether it ends, and closes the connection when it has.
+/// A command from any worker, on its own connection. The process replies whether it will exit, and closes the connection when it has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Word {
     /// Its job has ended.
     End,
-    /// Nobody knows its job. It ends if no client is connected.
+    /// The job is unknown. The process exits if no client is connected.
     EndIfUnused,
-    /// Its worker has begun anew. The process answers what it answered at first instead, and closes the connection when it ends.
+    /// The worker has restarted. The process repeats its initial reply instead, and closes the connection when it exits.
     Tell,
 }
 
-/// Jobs whose processes are to end.
+/// Jobs whose processes must stop.
 #[derive(Debug)]
 pub struct Over {
     ended: Vec<JobId>,
@@ -56,7 +55,7 @@ pub struct Over {
 }
 
 impl Over {
-    /// As a coordinator says it; none, if there are none.
+    /// Extracts them from a coordinator's heartbeat reply; `None` if there are none.
     pub fn of(beat: &Beat) -> Option<Self> {
         let is_any = !beat.ended.is_empty() || !beat.unknown.is_empty();
         is_any.then(|| Self {
@@ -73,7 +72,7 @@ impl Over {
     }
 }
 
-/// All of them.
+/// The detached processes of one worker directory.
 #[derive(Debug)]
 pub struct Processes {
     folder: PathBuf,
@@ -85,18 +84,18 @@ fn parse(name: &str) -> Option<Process> {
     Some((JobId(job.parse().ok()?), PointId(unhex(point)?)))
 }
 
-/// What needs the point of the process with this folder. A machine that somebody has removed with its disks needs nothing.
+/// Describes what still needs the point of the process with this directory. A VM that was removed with its disks needs nothing.
 pub fn need_in(room: &Path) -> Option<String> {
     let need = match std::fs::read_to_string(room.join(NEED)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-        // ◆ Whoever has no file descriptor left must not let a machine's disk go.
+        // ◆ A read error, such as running out of file descriptors, must not release a VM's disk.
         Err(error) => return Some(format!("something that cannot be read ({error})")),
         Ok(need) => need,
     };
     is_needed(room).then_some(need)
 }
 
-/// Whether nobody listens to a socket: its process has died, or has never begun. It may also have died while we were connecting.
+/// Whether a socket error means that the process never started or has died, possibly during the connection.
 pub fn is_dead(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound};
     matches!(
@@ -139,12 +138,12 @@ impl Processes {
         self.folder.join(format!("{}-{}", job.0, hex(&point.0)))
     }
 
-    /// The socket of a process, whether it is there or not.
+    /// The socket path of a process, which need not exist.
     pub fn socket(&self, process: &Process) -> PathBuf {
         self.room_of(process).join("s")
     }
 
-    /// Makes room for a process that is about to begin: a folder, where it may keep what it needs. One that is there stays.
+    /// Registers a process before it starts, and returns its working directory. An existing directory is kept.
     pub fn begin(&self, process: Process) -> Result<PathBuf, ControlError> {
         let room = self.room_of(&process);
         files::make_folder(&room)?;
@@ -157,7 +156,7 @@ impl Processes {
         lock(&self.known).iter().any(|(known, _)| *known == job)
     }
 
-    /// Notes what needs the point of a process from now on, durably: before that begins. [`Self::release`] ends it.
+    /// Durably records what needs the point of a process. Call this before the dependency begins. [`Self::release`] ends it.
     pub fn need(&self, process: &Process, what: &str) -> Result<(), ControlError> {
         files::replace(&self.room_of(process).join(NEED), what.as_bytes())
     }
@@ -167,7 +166,6 @@ impl Processes {
         files::remove(&self.room_of(process).join(NEED))
     }
 
-    /// What needs the point of a process.
     pub fn need_of(&self, process: &Process) -> Option<String> {
         need_in(&self.room_of(process))
     }
@@ -186,12 +184,12 @@ impl Processes {
         }
     }
 
-    /// Those that may be there.
+    /// All registered processes, which may include dead ones.
     pub fn all(&self) -> BTreeSet<Process> {
         lock(&self.known).clone()
     }
 
-    /// Forgets those that have died, where nothing needs their points, and nobody waits for a machine.
+    /// Forgets dead processes, unless their point is still needed or they have a VM's state.
     pub(crate) async fn forget_dead(&self) {
         for process in self.all() {
             let found = UnixStream::connect(self.socket(&process)).await;
@@ -202,7 +200,7 @@ impl Processes {
         }
     }
 
-    /// Those of jobs that have none of these leases.
+    /// The processes whose jobs have none of these leases.
     pub fn without(&self, leases: &[LeaseId]) -> Vec<Process> {
         let has_none = |(job, _): &Process| leases.iter().all(|lease| lease.job != *job);
         self.all().into_iter().filter(has_none).collect()
@@ -217,7 +215,7 @@ impl Processes {
         }
     }
 
-    /// Ends a process, if it does as it is told, and forgets it then.
+    /// Asks a process to stop. If it does, and nothing needs its point, forgets it.
     pub async fn end(&self, process: Process, word: Word) {
         if !self.stop(&process, word).await {
             return;
@@ -230,7 +228,7 @@ impl Processes {
         }
     }
 
-    /// As [`Self::end`], and its folder stays. Answers whether the process is gone.
+    /// Like [`Self::end`], but keeps the directory. Returns whether the process is gone.
     pub async fn stop(&self, process: &Process, word: Word) -> bool {
         match tokio::time::timeout(END_MAX, self.tell(process, word)).await {
             Ok(Ok(is_gone)) => return is_gone,
@@ -240,7 +238,7 @@ impl Processes {
         false
     }
 
-    /// Whether it is gone.
+    /// Sends a command. Returns whether the process is gone.
     async fn tell(&self, process: &Process, word: Word) -> io::Result<bool> {
         let (reader, mut writer) = match UnixStream::connect(self.socket(process)).await {
             Ok(stream) => stream.into_split(),
@@ -257,10 +255,7 @@ impl Processes {
     }
 }
 
-/// The jobs whose processes have outlived the worker with this folder, or whose points something still needs. No worker may have the folder now.
-///
-/// # Errors
-/// When the folder cannot be read.
+/// The jobs whose processes have outlived the worker of this directory, or whose points are still needed. No worker may be using the directory.
 pub async fn left(folder: &Path) -> Result<BTreeSet<JobId>, ControlError> {
     let processes = Processes::open(folder)?;
     processes.forget_dead().await;

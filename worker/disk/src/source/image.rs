@@ -1,7 +1,7 @@
 //! Reads images of other formats than raw, through our own `qemu-nbd`.
 //!
-//! A header is foreign text, and `backing file: /etc/shadow` must not end up in a backup. So before QEMU opens
-//! anything, this module opens and remembers every file of the image, looks for writers, and checks all references.
+//! A header is untrusted input, and `backing file: /etc/shadow` must not end up in a backup. So before QEMU opens anything,
+//! this module opens every file of the image, checks for writers, and validates all references.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use crate::blocking::blocking;
 use crate::nbd::NbdError;
 use crate::qemu::{Access, Node, QemuExport};
 
-/// Images below one another.
+/// Maximum length of a backing chain.
 pub(super) const CHAIN_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct ImageSource {
     description: SourceDescription,
 }
 
-/// An image as it will be opened, and all its files.
+/// A validated backing chain, and all its open files.
 #[derive(Debug)]
 pub struct Chain {
     pub node: Node,
@@ -38,7 +38,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    /// Whether each image of it is one file.
+    /// Whether each image in the chain is a single file.
     pub(crate) fn is_one_file_each(&self) -> bool {
         let images = std::iter::successors(Some(&self.node), |node| node.backing.as_deref());
         images.count() == self.files.len()
@@ -113,7 +113,7 @@ impl DiskSource for ImageSource {
     }
 }
 
-/// Opens all files of an image and checks what they refer to.
+/// Opens all files of an image and validates their references.
 pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing: bool) -> Result<Chain, SourceError> {
     let (top, rules) = Rules::of(path, allow_backing)?;
 
@@ -178,7 +178,7 @@ pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing:
     })
 }
 
-/// What is wrong with the header of the image at `path`.
+/// Converts a header error into a source error that names `path`.
 pub(super) fn named_error(path: &Path, format: DiskFormat, error: HeaderError) -> SourceError {
     match error {
         HeaderError::Malformed(why) => SourceError::Malformed {
@@ -212,7 +212,7 @@ fn backing_format(path: &Path, backing: &Backing) -> Result<DiskFormat, SourceEr
         permissible: false,
     };
     match backing.format.as_deref() {
-        // As for the image itself, the name decides. Looking inside would mean to believe a guest.
+        // As for the top image, the extension decides. Probing the content would trust data that a guest wrote.
         None => DiskFormat::named_by(Path::new(&backing.name)).ok_or_else(|| SourceError::UndeclaredBase {
             path: path.to_owned(),
             base: backing.name.clone(),
@@ -226,13 +226,13 @@ fn backing_format(path: &Path, backing: &Backing) -> Result<DiskFormat, SourceEr
 
 /// Which files an image may refer to.
 pub(super) struct Rules {
-    /// Canonical folder of the image itself.
+    /// Canonical directory of the top image.
     folder: PathBuf,
     allow_backing: bool,
 }
 
 impl Rules {
-    /// Those for the image at `path`, which is given back as an absolute one.
+    /// Returns the absolute form of `path`, and the rules for that image.
     pub(super) fn of(path: &Path, allow_backing: bool) -> Result<(PathBuf, Self), SourceError> {
         let failed = |source| SourceError::from_io("open", path, source);
         let top = std::path::absolute(path).map_err(failed)?;
@@ -240,7 +240,7 @@ impl Rules {
         Ok((top, Self { folder, allow_backing }))
     }
 
-    /// The file that `name` means in the image at `path`, as QEMU sees it.
+    /// Resolves the reference `name` in the image at `path`, as QEMU does.
     pub(super) fn resolve(&self, path: &Path, name: &str) -> Result<PathBuf, SourceError> {
         let refused = |why, permissible| SourceError::Reference {
             path: path.to_owned(),
@@ -270,8 +270,7 @@ impl Rules {
     }
 }
 
-/// Whether to read past the page cache. If an image is mostly cached, reading the cache is quicker and changes little.
-/// Any other image would push the guests' data out of the cache.
+/// Whether to use direct I/O. A mostly cached image reads faster from the page cache and evicts little. Any other would evict guests' data.
 fn reads_past_cache(files: &[Watched]) -> bool {
     let direct = files.iter().all(|file| {
         let flags = OFlags::RDONLY | OFlags::DIRECT | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -280,7 +279,7 @@ fn reads_past_cache(files: &[Watched]) -> bool {
     direct && !files.iter().all(is_cached)
 }
 
-/// Whether an image stands on a served point, by what it says of what is below it.
+/// Whether a backing file name refers to the NBD export of a recovery point.
 pub(crate) fn is_served(below: &str) -> bool {
     below.starts_with("json:") && below.contains("/.tresor-")
 }

@@ -1,8 +1,8 @@
-//! Checks whether somebody else uses a disk.
+//! Checks whether another process uses a disk.
 //!
 //! QEMU marks images by locks on single bytes of the open file (`block/file-posix.c`). It locks byte 100+n while it
 //! uses permission n, and byte 200+n while nobody else may use it. Permission 0 is to read, 1 to write, and 3 to change
-//! the size. A backup only looks at these locks, so a machine can start meanwhile. A restore takes them, as QEMU would.
+//! the size. A backup only tests these locks, so a VM can start meanwhile. A restore takes them, as QEMU would.
 
 use std::fs::File;
 use std::io;
@@ -21,17 +21,14 @@ const LOCKS: [(i64, &str); 3] = [
     (103, "a QEMU process may change its size"),
     (200, "a QEMU process uses it exclusively"),
 ];
-/// A process with these locks reads an image and allows no writer: a machine whose own image is above it. A backup allows writers, and locks only byte 100.
+/// Locks of a reader that allows no writer: a VM that uses the image as a backing file. A backup allows writers, and locks only byte 100.
 const NO_WRITERS: RangeInclusive<i64> = 201..=203;
-/// The locks of every reader. On a raw disk such a machine has only these, and raw disks are backed up without QEMU.
+/// Locks of every reader. On a raw backing file a VM holds only these, and raw disks are backed up without QEMU.
 const READS: RangeInclusive<i64> = 100..=100;
-/// The locks of a writer: it reads and writes, and nobody else may do anything.
+/// Locks of an exclusive writer.
 const OURS: [RangeInclusive<i64>; 2] = [100..=101, 200..=203];
 
-/// How it is known that somebody writes to this file or device, if anybody does.
-///
-/// # Errors
-/// Those of the operating system; a file system without locks has nobody.
+/// Describes the lock that shows a writer on this file or device, if any. A file system without locks reports none.
 pub fn writer(file: &File) -> io::Result<Option<&'static str>> {
     for (byte, why) in LOCKS {
         if byte_locks::is_locked(file, &(byte..=byte))? {
@@ -41,8 +38,7 @@ pub fn writer(file: &File) -> io::Result<Option<&'static str>> {
     Ok(None)
 }
 
-/// Why another writer to this file or device would harm somebody: there is a writer already, or a machine whose own
-/// image is above it. None if nobody would be harmed.
+/// Why writing to this file or device is unsafe: it has a writer already, or it is the backing file of a running VM. `None` if it is safe.
 pub fn user(file: &File, format: DiskFormat) -> io::Result<Option<&'static str>> {
     let readers = if format == DiskFormat::Raw { &READS } else { &NO_WRITERS };
     match writer(file)? {
@@ -53,22 +49,18 @@ pub fn user(file: &File, format: DiskFormat) -> io::Result<Option<&'static str>>
     }
 }
 
-/// Marks a disk as used by us while `file` is open, so that QEMU starts no machine with it. Returns who uses it already, like [`user`].
+/// Locks a disk while `file` is open, so that QEMU starts no VM with it. Returns any existing user, like [`user`].
 pub fn mark(file: &File, format: DiskFormat) -> io::Result<Option<&'static str>> {
-    // Lock first and look then, as QEMU does. If two come at once, at least one sees the other.
+    // Lock first and check afterwards, as QEMU does. If two processes race, at least one sees the other.
     for bytes in &OURS {
-        // If the file cannot be locked, the restore may write to it in spite of that.
+        // A failure to lock does not stop the restore.
         let _ = byte_locks::lock(file, bytes, Beside::Shared);
     }
     user(file, format)
 }
 
-/// Whether a block device is mounted or a part of another device. Files are not asked.
-///
-/// The device is opened exclusively and closed at once, so that nobody else is kept from it.
-///
-/// # Errors
-/// Those of opening the device, other than that it is busy.
+/// Whether a block device is mounted or part of another device. Regular files are not checked.
+/// The probe opens the device exclusively and closes it at once, so that it blocks no other user.
 pub(crate) fn device_holder(path: &Path, kind: FileType) -> io::Result<Option<&'static str>> {
     if kind != FileType::BlockDevice {
         return Ok(None);

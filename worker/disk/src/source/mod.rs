@@ -1,7 +1,7 @@
 //! Sources of disks: raw files, block devices, images of Hyper-V, and images of other formats through QEMU.
 //!
-//! Read [`DiskSource`], then `format` (what decides how an image is read) and `format_hint` (when a person is asked for
-//! that). Then read `raw`, `hyperv` and `image`.
+//! Start with [`DiskSource`], then `format` (how the format is chosen) and `format_hint` (when the user must name it). Then read `raw`,
+//! `hyperv` and `image`.
 
 mod above;
 mod cached;
@@ -37,20 +37,20 @@ pub(crate) use hyperv::widen_sectors;
 use image::ImageSource;
 pub use image::{Chain, examine};
 
-/// What a qcow2 image stands on.
+/// The backing state of a qcow2 image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Below {
-    /// Another image or disk, by the name that the image has of it.
+    /// The backing file, as the header names it.
     Named(String),
-    /// Nothing, and it is complete by itself. That is durable.
+    /// No backing file. The image is complete and durable.
     Nothing,
-    /// Nothing, although not all data were moved into it that are to be there: see [`EXTENSION_FILLED`].
+    /// No backing file, but some data of the recovery point were never copied in: see [`EXTENSION_FILLED`].
     Torn,
 }
 
-/// Looks what a qcow2 image stands on.
+/// Reads the backing state of a qcow2 image.
 ///
-/// ◆ It asks the file alone. What a running QEMU has in memory does not count, and would be lost with it.
+/// ◆ Only the file is read. State in the memory of a running QEMU does not count, because it would be lost with the process.
 pub fn look_below(image: &Path) -> Result<Below, SourceError> {
     let (file, size, facts) = examined(image)?;
     if let Some(backing) = &facts.backing {
@@ -62,8 +62,7 @@ pub fn look_below(image: &Path) -> Result<Below, SourceError> {
     })
 }
 
-/// Whether a qcow2 image that was made above a recovery point has all data of that by itself, durably. So it loses nothing when it lets the point go. It costs a look at all
-/// of its tables.
+/// Whether a qcow2 overlay durably holds all data of its recovery point, so that it can drop its backing file. Scans all of its tables.
 pub fn is_filled(image: &Path) -> Result<bool, SourceError> {
     let (file, size, facts) = examined(image)?;
     has_filled(image, &file, size, &facts)
@@ -82,59 +81,51 @@ fn has_filled(image: &Path, file: &File, size: u64, facts: &header::Facts) -> Re
     let is_filled = header::has_filled(file, size, facts);
     let is_filled = is_filled.map_err(|error| image::named_error(image, DiskFormat::Qcow2, error))?;
     if is_filled {
-        // ◆ After the look: QEMU writes data before the tables that name them, so all that was seen is durable now.
+        // ◆ Sync after the scan. QEMU writes data before the tables that refer to them, so everything scanned is durable now.
         file.sync_all()
             .map_err(|source| SourceError::from_io("sync", image, source))?;
     }
     Ok(is_filled)
 }
 
-/// Gives bytes to the parsers of all image formats. For fuzzing; no part of the interface.
+/// Fuzz entry point for the parsers of all image formats. Not part of the API.
 #[doc(hidden)]
 pub fn parse_foreign(bytes: &[u8]) {
     header::parse_foreign(bytes);
     hyperv::parse_foreign(bytes);
 }
 
-/// What a disk is read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SourceKind {
-    /// A file.
     File,
-    /// A block device.
     BlockDevice,
     /// The export of an NBD server that another program has started.
     Nbd,
 }
 
-/// What a source is, for manifests and messages.
+/// Describes a source for manifests and messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceDescription {
-    /// What it is read from.
     pub kind: SourceKind,
-    /// How its bytes lie.
     pub format: DiskFormat,
-    /// Where it is.
     pub path: PathBuf,
-    /// What it looks like instead, of a file that is read as a raw disk because nothing said how to read it.
+    /// The format that the content suggests, for a file that is read as raw only because no format was given.
     pub looks_like: Option<Likeness>,
 }
 
 /// Which disk to read, and what is permitted.
 #[derive(Debug, Clone)]
 pub struct SourceSpec {
-    /// The file or device.
     pub path: PathBuf,
-    /// Its format; by extension if none.
+    /// `None` takes the format from the extension.
     pub format: Option<DiskFormat>,
-    /// Reads it although somebody else may write to it.
+    /// Reads the disk even if another process may write to it.
     pub allow_live: bool,
-    /// Follows references of the image to files outside its folder.
+    /// Follows the image's references to files outside its directory.
     pub allow_backing: bool,
 }
 
 impl SourceSpec {
-    /// A disk by its extension, with nothing permitted.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self {
             path: path.into(),
@@ -144,7 +135,6 @@ impl SourceSpec {
         }
     }
 
-    /// The format in which it is read.
     pub fn format(&self) -> DiskFormat {
         self.format.unwrap_or_else(|| DiskFormat::of_path(&self.path))
     }
@@ -165,44 +155,40 @@ impl SourceDescription {
     }
 }
 
-/// Whether what was read was one state of the disk.
+/// Whether the reads saw one consistent state of the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Steadiness {
-    /// Nobody wrote meanwhile, as far as one can tell.
+    /// No write was detected during the read.
     Steady,
-    /// Somebody wrote, or could have: what was read may mix states.
+    /// The disk was or may have been written to, so the data may be inconsistent.
     Changed {
-        /// How that is known: a phrase such as `its modification time changed`.
+        /// The evidence, as a phrase such as `its modification time changed`.
         why: String,
     },
 }
 
-/// A disk to be read, of a size fixed when it was opened.
+/// A readable disk whose size is fixed when it is opened.
 ///
-/// Calls may run side by side; each is one task's. A dropped future may leave its read running in the background for a
-/// moment, which nobody notices but the disk.
+/// Calls may run concurrently. A dropped future may leave its read running briefly in the background, which only costs I/O.
 #[async_trait]
 pub trait DiskSource: Send + Sync + 'static {
-    /// Bytes of the disk, any number above zero.
+    /// Size in bytes; never zero.
     fn size(&self) -> u64;
 
-    /// What it is.
     fn description(&self) -> &SourceDescription;
 
-    /// Bytes of a logical sector as the guest sees it, if the image or the machine says so.
+    /// The guest's logical sector size in bytes, if the image or the VM states it.
     fn sector_size(&self) -> Option<u32> {
         None
     }
 
-    /// Extents inside `within` that may hold something else than zeros: ascending, disjoint, none adjacent. Everything else reads as zeros.
+    /// Extents inside `within` that may hold non-zero data: ascending, disjoint, none adjacent. Everything else reads as zeros.
     ///
     /// `within` is cut at the disk's end. Costs a few calls per extent: ask for large ranges (a GiB) at once.
     async fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError>;
 
-    /// Fills the whole buffer (its `len`, up to 32 MiB) with the bytes at `offset` and gives it back; an error drops it.
-    ///
-    /// # Errors
-    /// [`SourceError::Range`] if it reaches beyond the size; those of the disk, by kind.
+    /// Fills the whole buffer (its `len`, up to 32 MiB) from `offset` and returns it; an error drops it.
+    /// Fails with [`SourceError::Range`] if the range ends beyond the disk.
     async fn read(&self, offset: u64, buffer: BytesMut) -> Result<BytesMut, SourceError>;
 
     /// Whether the host has most of the disk in its page cache, so that [`read_cached`](Self::read_cached) is worth a try.
@@ -210,19 +196,19 @@ pub trait DiskSource: Send + Sync + 'static {
         false
     }
 
-    /// Fills the whole buffer from the page cache, and never waits. False: it could not, and the buffer may have changed. [`read`](Self::read) tells of errors.
+    /// Fills the whole buffer from the page cache without blocking. On `false` the buffer may have changed; [`read`](Self::read) reports errors.
     fn read_cached(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
         false
     }
 
-    /// Tells, after the last read, whether all that was read was one state of the disk.
+    /// Reports, after the last read, whether the disk changed during the reads.
     async fn finish(&self) -> Result<Steadiness, SourceError>;
 }
 
-/// Makes a buffer of `length` zeros for [`DiskSource::read`], at the start of a page.
+/// Allocates a page-aligned buffer of `length` zeros for [`DiskSource::read`].
 ///
-/// Allocators put large buffers some bytes behind it, and to such places the kernel of an AMD Zen machine copies five times slower (1.5 instead of 8 GB/s).
-/// Keep buffers and use them again: fresh memory costs as much as the copy.
+/// Allocators start large buffers a few bytes past a page boundary. On AMD Zen the kernel copies there five times slower (1.5 instead of 8 GB/s).
+/// Reuse buffers: fresh memory costs as much as the copy.
 pub fn buffer(length: usize) -> BytesMut {
     let mut buffer = BytesMut::zeroed(length + PAGE);
     buffer.advance(buffer.as_ptr().align_offset(PAGE).min(PAGE));
@@ -230,10 +216,10 @@ pub fn buffer(length: usize) -> BytesMut {
     buffer
 }
 
-/// Of every platform that matters here; where pages are larger it is still far enough from the start of one.
+/// The page size of all relevant platforms. With larger pages, this alignment still avoids the slow offsets just past a boundary.
 const PAGE: usize = 4096;
 
-/// A disk that is read without QEMU, by calls that block. They are as those of [`DiskSource`].
+/// The blocking counterpart of [`DiskSource`], for disks that are read without QEMU.
 trait Direct: Send + Sync + 'static {
     fn size(&self) -> u64;
     fn allocated(&self, within: Extent) -> Result<Vec<Extent>, SourceError>;
@@ -304,10 +290,7 @@ pub fn check_range(offset: u64, length: u64, size: u64) -> Result<(), SourceErro
     }
 }
 
-/// Opens a disk.
-///
-/// # Errors
-/// By cause; [`SourceError::Reference`] if an image refers to what it may not, and [`SourceError::InUse`] unless live sources are allowed.
+/// Opens a disk. Fails with [`SourceError::Reference`] for a forbidden reference, and with [`SourceError::InUse`] unless `allow_live` is set.
 pub async fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError> {
     let asked = spec.clone();
     match spec.format() {
@@ -317,8 +300,7 @@ pub async fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError>
     }
 }
 
-/// Looks at a disk that is to be protected: refuses one that its first backup would refuse for its looks. What cannot be looked at is for the backup to
-/// tell of.
+/// Refuses a disk to be protected if its content suggests an undeclared format, as its first backup would. The backup reports any I/O error.
 pub fn look(spec: &SourceSpec) -> Result<(), SourceError> {
     match raw::likeness(spec) {
         Ok(Some(likeness)) => Err(SourceError::Undeclared {

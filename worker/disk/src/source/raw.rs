@@ -1,9 +1,8 @@
 //! Reads raw files and block devices.
 //!
-//! A backup must not push the data of the host's guests out of the page cache. So a disk that is hardly cached is read
-//! past the cache, which also takes a fifth less work. Of any other disk, and where the file system cannot do that, each
-//! read first takes cached data, and leaves them in the cache. It reads the rest from the disk, and then drops it from the
-//! cache. The kernel's own readahead is off, because nobody here would drop the pages that it adds.
+//! A backup must not evict guests' data from the host's page cache. So a mostly uncached disk is read with direct I/O, which also takes
+//! a fifth less work. For other disks, or without direct I/O, each read first takes the cached data and leaves them cached. It reads the rest
+//! from the disk and drops it from the cache. Kernel readahead is off, because nothing here would drop the pages that it adds.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
@@ -24,34 +23,33 @@ use super::{
     Steadiness,
 };
 
-/// How much to ask the page cache for at once. The question may start a read of missing pages. So a larger piece would
-/// make the next one look cached, and smaller ones need more calls.
+/// Bytes per non-blocking cache read. Such a read may start I/O for missing pages, so a larger piece would make the next one look cached.
+/// Smaller pieces need more calls.
 const PIECE: usize = 256 << 10;
-/// Reads past the cache begin and end at multiples of this, in the file as in memory. No disk has larger blocks.
+/// Alignment of direct I/O, in the file and in memory. No disk has larger blocks.
 const BLOCK: u64 = 4096;
 
-/// A file or device that is read politely: also one with an image in it.
+/// A file or device that is read without polluting the page cache. It may contain an image.
 #[derive(Debug)]
 pub(super) struct RawFile {
     pub(super) watched: Watched,
     /// Most of it was in the page cache when it was opened, and no read from the cache has failed since.
     is_cached: AtomicBool,
-    /// The same file, to be read past the page cache.
+    /// The same file, opened with `O_DIRECT`.
     direct: Option<File>,
-    /// That has worked until now.
+    /// No direct read has failed so far.
     reads_directly: AtomicBool,
-    /// The file system can say what is cached.
+    /// The file system supports `RWF_NOWAIT`.
     tells_cached: AtomicBool,
-    /// The file system knows holes.
+    /// The file system supports `SEEK_DATA` and `SEEK_HOLE`.
     tells_holes: AtomicBool,
 }
 
-/// Opens a file or device that is the disk itself.
 pub(super) fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError> {
     let watched = Watched::open(&spec.path, spec.allow_live)?;
     check_size(&spec.path, watched.size)?;
     let is_device = watched.kind == FileType::BlockDevice;
-    // Devices contain only disks of guests. If a person named the format, no look is needed.
+    // Devices contain only guest disks, and an explicit format needs no probe.
     let looks_like = if is_device || spec.format.is_some() {
         None
     } else {
@@ -63,12 +61,12 @@ pub(super) fn open(spec: &SourceSpec) -> Result<Arc<dyn DiskSource>, SourceError
     }))
 }
 
-/// What a disk looks like if it would be opened here although nobody said that it is raw.
+/// Probes the content of a disk that would be read as raw by default.
 pub(super) fn likeness(spec: &SourceSpec) -> io::Result<Option<Likeness>> {
     if spec.format.is_some() || spec.format() != DiskFormat::Raw {
         return Ok(None);
     }
-    // Opening a pipe would wait for its other end, so ask first.
+    // Opening a pipe would block, so check the file type first.
     let found = rustix::fs::stat(&spec.path)?;
     if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile {
         return Ok(None);
@@ -76,7 +74,7 @@ pub(super) fn likeness(spec: &SourceSpec) -> io::Result<Option<Likeness>> {
     Likeness::of_file(&File::open(&spec.path)?)
 }
 
-/// Refuses disks without bytes and those that no recipe can name.
+/// Refuses empty disks, and disks too large for a recipe.
 pub(super) fn check_size(path: &Path, size: u64) -> Result<(), SourceError> {
     if size == 0 {
         return Err(SourceError::Empty(path.to_owned()));
@@ -110,7 +108,7 @@ impl RawFile {
         }
     }
 
-    /// Reads past the cache. False: this file or this place cannot be read so, and the buffer may have changed.
+    /// Reads with direct I/O. Returns `false` if the file or range does not allow it; the buffer may then have changed.
     fn read_directly(&self, offset: u64, buffer: &mut [u8]) -> bool {
         let Some(direct) = self
             .direct
@@ -125,14 +123,14 @@ impl RawFile {
         }
         let is_read = direct.read_exact_at(buffer, offset).is_ok();
         if !is_read {
-            // If the disk is at fault, the read that follows tells so.
+            // If the disk is faulty, the buffered read that follows reports the error.
             self.reads_directly.store(false, Ordering::Relaxed);
         }
         is_read
     }
 }
 
-/// Opens the same file once more. Its path may lead to another one by now.
+/// Reopens the file with `O_DIRECT` through its descriptor, because its path may name another file by now.
 fn open_past_cache(file: &File) -> io::Result<File> {
     let flags = OFlags::DIRECT | OFlags::NONBLOCK;
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -155,7 +153,7 @@ impl Direct for RawFile {
     fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> bool {
         let is_read = read_cached(&self.watched.file, offset, buffer) == Ok(buffer.len());
         if !is_read {
-            // The kernel now brings in the missing pages, and nobody drops them. So this must not happen for each segment.
+            // The kernel now caches the missing pages, and nothing drops them. Do not repeat that for each segment.
             self.is_cached.store(false, Ordering::Relaxed);
         }
         is_read
@@ -203,14 +201,14 @@ impl Direct for RawFile {
     }
 }
 
-/// Data by the file system's word. The file's position is moved, which nobody else uses.
+/// The data extents that the file system reports. Moves the file position, which nothing else uses.
 fn data_extents(file: &File, within: Extent) -> Result<Vec<Extent>, Errno> {
     let mut set: Vec<Extent> = Vec::new();
     let mut at = within.offset;
     while at < within.end() {
         let start = match rustix::fs::seek(file, SeekFrom::Data(at)) {
             Ok(start) => start.max(at),
-            // There are no data behind this point. Or the file ends before it, which the next read or `finish` reports.
+            // No data follow this offset. Or the file has shrunk, which the next read or `finish` reports.
             Err(Errno::NXIO) => break,
             Err(error) => return Err(error),
         };
@@ -223,7 +221,7 @@ fn data_extents(file: &File, within: Extent) -> Result<Vec<Extent>, Errno> {
             Err(error) => return Err(error),
         };
         if end <= start {
-            // Somebody made a hole here in between. Treat the grain as data, instead of looking again.
+            // Another process punched a hole between the two seeks. Treat the grain as data instead of retrying.
             at = (start + 4096).min(within.end());
         } else {
             at = end;
@@ -236,7 +234,7 @@ fn data_extents(file: &File, within: Extent) -> Result<Vec<Extent>, Errno> {
     Ok(set)
 }
 
-/// Reads what is cached of the bytes at an offset, and does not wait for the disk.
+/// Reads the cached bytes at `offset` without waiting for the disk.
 fn read_cached(file: &File, offset: u64, buffer: &mut [u8]) -> Result<usize, Errno> {
     rustix::io::preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT)
 }
@@ -255,7 +253,7 @@ fn read_politely(
         let inside = (offset + at as u64) % PIECE as u64;
         let end = buffer.len().min(at + PIECE - inside as usize);
         match read_cached(file, offset + at as u64, &mut buffer[at..end]) {
-            // This may also be 0: on Linux 5.9 and 5.10 that means that nothing is cached. The next read, which waits for the disk, finds the true end.
+            // On Linux 5.9 and 5.10, a count of 0 means that nothing is cached. The blocking read that follows finds the true end of the file.
             Ok(count) if at + count == end => at = end,
             Ok(count) => {
                 join(&mut missing, at + count, end);
@@ -270,7 +268,7 @@ fn read_politely(
         }
     }
     if missing.len() > 1 {
-        // Send all of them at once, so that the disk can sort them.
+        // Queue all ranges at once, so that the disk can reorder them.
         for &(start, end) in &missing {
             let _ = rustix::fs::fadvise(file, offset + start as u64, length(start, end), Advice::WillNeed);
         }

@@ -1,4 +1,4 @@
-//! The files that a point keeps of a machine beside its disks.
+//! The files that a VM's point keeps besides its disks.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -13,37 +13,35 @@ use super::plan::LeftOut;
 use super::xml::Element;
 use crate::blocking::blocking;
 
-/// The machine's definition, to make it anew.
+/// The persistent definition, used to recreate the VM.
 pub const DEFINITION: &str = "domain.xml";
-/// Its definition as it ran, which names all images of a disk.
+/// The live definition, which names the whole backing chain of each disk.
 pub const RUNNING: &str = "running.xml";
-/// The variables of its firmware.
+/// The firmware variables.
 pub(crate) const VARIABLES: &str = "nvram";
 /// The image of a firmware that keeps its variables in itself.
 pub(crate) const FIRMWARE: &str = "firmware";
-/// The state of its emulated TPM, by the version: the file's name in libvirt's folder for that version.
+/// The state of an emulated TPM: pairs of version and file name in libvirt's directory for that version.
 pub(crate) const TPMS: [(&str, &str); 2] = [("tpm2", "tpm2-00.permall"), ("tpm1.2", "tpm-00.permall")];
 /// The state of an emulated TPM that keeps it in one file.
 pub(crate) const TPM_FILE: &str = "tpm.state";
-/// What is known of an older record of changes, in points of machines that were off.
+/// CBT information about an older bitmap, in points of stopped VMs.
 pub const PAST: &str = "changes.txt";
-/// What the image files looked like, in points of machines that were off.
+/// Stamps of the image files, in points of stopped VMs.
 pub const STAMPS: &str = "images.txt";
-/// Disks that are not in the point, a line each, with the reason.
+/// Disks that are not in the point, one per line with the reason.
 const LEFT_OUT: &str = "left-out.txt";
-/// Largest file that is kept.
 const FILE_MAX: u64 = 64 << 20;
 
-/// The files of a new point.
 #[derive(Debug, Default)]
 pub struct Attached {
     pub files: Vec<(String, Bytes)>,
-    /// What the point lacks, a sentence each. It is a point all the same.
+    /// One warning for each missing file. The point is still valid.
     pub lacks: Vec<String>,
 }
 
 impl Attached {
-    /// Reads them. `running` is the definition that `domain` was read from.
+    /// Collects the files. `running` is the definition that `domain` was parsed from.
     pub(super) async fn read(
         config: &MachineConfig,
         domain: &Domain,
@@ -88,7 +86,7 @@ impl Attached {
         self.files.push((name.to_owned(), file.into()));
     }
 
-    /// Adds the first of these files that exists, under the name beside it.
+    /// Adds the first readable file of `places`, under its paired name.
     async fn add_first(&mut self, what: &str, places: Vec<(&'static str, PathBuf)>) {
         let mut why = None;
         for (name, path) in places {
@@ -108,7 +106,6 @@ impl Attached {
     }
 }
 
-/// Reads a file or a device.
 fn read_small(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = Vec::new();
     match File::open(path)?.take(FILE_MAX + 1).read_to_end(&mut file)? as u64 {

@@ -1,12 +1,12 @@
-//! Tracks the changes of a running machine's disks in QEMU's dirty bitmaps. libvirt is not told of them: its checkpoints would hinder `undefine` and snapshots.
+//! Changed block tracking (CBT) with QEMU's dirty bitmaps. It bypasses libvirt, whose checkpoints would hinder `undefine` and snapshots.
 //!
 //! ```text
 //! 1 add the bitmap of the new point ▸ 2 the guard begins the backup job ▸ 3 copy the parent's bitmap ▸ 4 export the copy, and read it
 //! ```
-//! ◆ Keep this order. Then no transaction is needed, because both bitmaps name too much. If 1 followed 2, a write between them would be missing in the next point.
-//! If 3 came before 2, it would be missing in this one.
+//! ◆ Keep this order. It needs no transaction, because both bitmaps cover a superset of the changes. If 1 followed 2, a write between them
+//! would be missing in the next point. If 3 came before 2, it would be missing in this one.
 //!
-//! ◆ A bitmap has only the writes of its own QEMU. Samples and the periodic full read find those of other writers (`trust`).
+//! ◆ A bitmap tracks only the writes of its own QEMU. Sampling and the periodic full read detect other writers (`trust`).
 
 use std::path::{Path, PathBuf};
 
@@ -34,12 +34,12 @@ pub enum Bitmaps {
     Memory,
     /// In the images that can hold them, and in memory for other disks.
     Images,
-    /// Nowhere. Every backup reads all disks, and libvirt does not taint the machines.
+    /// No CBT. Every backup reads all disks, and libvirt does not taint the VMs.
     Off,
 }
 
 impl Bitmaps {
-    /// All of them, with their words in the settings.
+    /// Each mode with its name in the settings.
     pub const WORDS: [(Self, &str); 4] = [
         (Self::Auto, "auto"),
         (Self::Memory, "memory"),
@@ -53,22 +53,19 @@ impl Bitmaps {
         disk.format == "qcow2" && (self == Self::Images || (self == Self::Auto && is_safe))
     }
 
-    /// Whether the images of a machine that is off keep their bitmaps. After a boot of the host, the hook may not have run yet.
+    /// Whether the images of a stopped VM keep their bitmaps. After a host reboot, the hook may not have run yet.
     pub(super) fn stay_in_images(self) -> bool {
         self == Self::Images || (self == Self::Auto && [HOOK, HOOK_HAS_RUN].iter().any(|path| Path::new(path).exists()))
     }
 }
 
-/// Asks QEMU for its nodes.
 pub(super) async fn nodes(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Nodes, HypervisorError> {
     let answer = hypervisor.monitor(machine, "query-named-block-nodes", json!({ "flat": true }));
     Ok(Nodes::of(&answer.await?))
 }
 
 /// Step 1: adds a bitmap to a disk. If QEMU refuses, the next backup reads all of this disk.
-///
-/// # Errors
-/// ◆ When no answer came. The bitmap might still be added after the job has begun, so this point must never count.
+/// ◆ Fails if QEMU does not answer. The bitmap might still be added after the job has begun, so this point must never be committed.
 pub(super) async fn add(
     config: &MachineConfig,
     machine: MachineId,
@@ -86,7 +83,7 @@ pub(super) async fn add(
     let image = PathBuf::from(disk.image.clone().unwrap_or_default());
     let is_hooked = config.hypervisor.qmp().is_none()
         && blocking(move || Path::new(HOOK_HAS_RUN).exists() && traces::is_local(&image)).await;
-    // Images of version 2 refuse a persistent bitmap.
+    // Images in qcow2 version 2 refuse a persistent bitmap.
     let tries: &[bool] = match config.host.bitmaps.are_persistent(disk, is_hooked) {
         true => &[true, false],
         false => &[false],
@@ -114,7 +111,7 @@ pub(super) async fn add(
     Ok(())
 }
 
-/// Steps 3 and 4: reads what the bitmaps `since` on these nodes name, during the job that listens at `socket`.
+/// Steps 3 and 4: reads the dirty extents of the bitmaps `since` on these nodes, while the job listens at `socket`.
 ///
 /// The job's end removes the export. The caller then removes the bitmap `copy`.
 pub(super) async fn read(

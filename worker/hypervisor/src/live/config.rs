@@ -1,4 +1,4 @@
-//! What a worker is told of the machines on its host.
+//! A worker's settings for the VMs on its host.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,46 +11,42 @@ use super::bitmaps::Bitmaps;
 use super::guard::client::Guards;
 use super::hypervisor::Hypervisor;
 
-/// Where libvirt makes a folder for each running machine of the system.
+/// Where the system libvirt creates a directory for each running VM.
 pub const FOLDERS: &str = "/var/lib/libvirt/qemu";
 
-/// How a worker backs up machines that run.
+/// Settings for backups of running VMs.
 #[derive(Debug, Clone)]
 pub struct LiveConfig {
-    /// Who runs those of libvirt; none: the worker does not use libvirt, and backs up machines by their QMP sockets alone.
+    /// The libvirt connection. With `None`, the worker backs up VMs only through their QMP sockets.
     pub hypervisor: Option<Arc<dyn Hypervisor>>,
-    /// Where guards come from.
     pub guards: Arc<dyn Guards>,
-    /// Where the hypervisor makes a folder for each running machine: [`FOLDERS`].
+    /// Parent of the per-VM directories, usually [`FOLDERS`].
     pub folders: PathBuf,
-    /// Where scratch files go; none: into the machine's own folder.
+    /// Directory for scratch files. `None` uses the VM's own directory.
     pub scratch: Option<PathBuf>,
-    /// What has to be free there before a backup, in percent of the disks.
+    /// Free scratch space required before a backup, in percent of the disks' total size.
     pub scratch_free: u64,
-    /// The longest that a job may run.
+    /// Time limit of a backup job.
     pub job_max: Duration,
-    /// The longest that a guest agent may take to freeze; none: it depends on the guest's system.
+    /// Timeout of a guest agent's freeze. `None` chooses it by the guest's operating system.
     pub freeze_max: Option<Duration>,
-    /// Where bitmaps are kept.
     pub bitmaps: Bitmaps,
 }
 
-/// The same for one machine: who runs it is known.
+/// The host's settings, with the hypervisor of one VM.
 #[derive(Debug, Clone)]
 pub struct MachineConfig {
-    /// Who runs it.
     pub hypervisor: Arc<dyn Hypervisor>,
     pub host: LiveConfig,
 }
 
 impl LiveConfig {
-    /// For a machine of libvirt.
     pub fn libvirt(self) -> Result<MachineConfig, LiveError> {
         let hypervisor = self.hypervisor.clone().ok_or(LiveError::Off)?;
         Ok(MachineConfig { hypervisor, host: self })
     }
 
-    /// Where libvirt keeps the state of a machine's emulated TPM, with a folder for each version.
+    /// The directory where libvirt keeps a VM's emulated TPM state, with a subdirectory for each version.
     pub(super) fn tpm(&self, machine: MachineId) -> PathBuf {
         self.folders.with_file_name("swtpm").join(machine.to_string())
     }

@@ -1,39 +1,38 @@
-//! How consistent the point of a running machine is, and why not more. Pure.
+//! Determines the consistency level of a running VM's point, and why it is not higher. Pure.
 //!
-//! ◆ More than `crash` is claimed only if every step says that it succeeded: a freeze that was asked of the wrong host, or a guest that thawed itself before
-//! the backup began, gave others points that were not what they said.
+//! ◆ A level above `crash` requires that every step reported success. Other products mislabelled points after a freeze went to the wrong host,
+//! or a guest thawed itself before the backup began.
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::consistency::Consistency;
 
-/// What happened around the beginning of a backup. Each failure is a sentence's end, such as `the guest agent does not answer`.
+/// The outcome of quiescing a guest for a backup. Each error is a phrase such as `the guest agent does not answer`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// How the guest was held.
     pub how: How,
-    /// Whether it was let go before the backup had begun, because that took too long.
+    /// The guest was released before the backup had begun, because that took too long.
     pub is_early: bool,
-    /// What became of the hooks; none: the item names none.
+    /// The result of the hooks; `None` if the item has none.
     pub hooks: Option<Result<(), String>>,
 }
 
-/// How a guest was held while its backup began.
+/// How a guest was quiesced while its backup began.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum How {
-    /// Its file systems were asked to be quiet.
+    /// A file system freeze was requested.
     Frozen {
-        /// How many were frozen.
+        /// Number of file systems frozen.
         freeze: Result<u32, String>,
-        /// How many were thawed.
+        /// Number of file systems thawed.
         thaw: Result<u32, String>,
     },
-    /// The machine stood still, or was paused by somebody before.
+    /// The VM was paused, for the backup or already before it.
     Suspended,
-    /// Nobody held it, as the item says.
+    /// The item asks for no quiescing.
     Free,
 }
 
-/// What a point may claim, and why not more; the text is empty only where there is no more.
+/// The point's consistency level, and why it is not higher. The reason is empty only at the highest level.
 pub fn claim(held: &Held) -> (Consistency, String) {
     let crash = |why: String| (Consistency::Crash, why);
     let frozen = match &held.how {
@@ -73,10 +72,10 @@ pub fn claim(held: &Held) -> (Consistency, String) {
     }
 }
 
-/// The words of [`outcome`].
+/// The values of [`outcome`].
 pub const HOLDS: [&str; 5] = ["held", "early", "failed", "stuck", "free"];
 
-/// How a guest was held, as a word for metrics.
+/// The outcome of quiescing, as a metric label.
 pub fn outcome(held: &Held) -> &'static str {
     let [whole, early, failed, stuck, free] = HOLDS;
     match &held.how {
@@ -90,8 +89,7 @@ pub fn outcome(held: &Held) -> &'static str {
     }
 }
 
-/// Whether the guest changed nothing from before its backup began until it was let go: then its point is of the same moment as those of others that were held
-/// together with it.
+/// Whether the guest wrote nothing from before its backup began until its release. Only then does its point match the rest of its consistency group.
 pub fn stood_still(held: &Held) -> bool {
     let is_still = match &held.how {
         How::Suspended => true,

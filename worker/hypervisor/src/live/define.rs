@@ -1,6 +1,6 @@
-//! A machine that is made of a point: what the point has of it besides its disks, and how libvirt learns of it.
+//! Recreates a VM from a point: writes its files other than disks, and defines it in libvirt.
 //!
-//! ◆ libvirt hears of the machine last, when its disks are durable. So a machine that libvirt lists is whole.
+//! ◆ The VM is defined last, when its disks are durable. So a VM that libvirt lists is complete.
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
@@ -26,26 +26,26 @@ use crate::error::WorkerError;
 use crate::port::machine::MachineTarget;
 use crate::sink::SinkError;
 
-/// A machine whose disks can be written.
+/// A VM restore that has passed its checks, so its disks can be written.
 pub struct Anew {
     config: MachineConfig,
     target: MachineTarget,
     machine: MachineId,
-    /// Its definition in the point.
+    /// The definition in the point.
     before: Element,
     folder: PathBuf,
-    /// What is written besides the disks.
+    /// Files to write besides the disks.
     files: Vec<(PathBuf, Vec<u8>)>,
     variables: Option<PathBuf>,
     firmware: Option<PathBuf>,
     tpm_file: Option<PathBuf>,
-    /// It may take the place of the old machine.
+    /// The VM may replace the old one.
     replaces: bool,
-    /// What a person has to know about it.
+    /// Warnings for the operator.
     notes: Vec<String>,
 }
 
-/// Reads the machine's definition from a point, with the disks that the machine ran with. Also answers how its two definitions differ.
+/// Reads the VM's definition from a point, with the disks that it ran with. Also returns how its persistent and live definitions differ.
 async fn definition(reader: &VaultReader, point: &Manifest) -> Result<(Element, Domain, Vec<String>), WorkerError> {
     let mut found = Vec::new();
     for name in [DEFINITION, RUNNING] {
@@ -62,7 +62,7 @@ async fn definition(reader: &VaultReader, point: &Manifest) -> Result<(Element, 
     Ok((before, domain, notes))
 }
 
-/// The UUID of the new machine: `fresh`, if it does not keep that of the point.
+/// The UUID of the new VM: `fresh`, unless it keeps the point's identity.
 fn identity(domain: &Domain, target: &MachineTarget, fresh: MachineId) -> MachineId {
     match target.same_identity {
         true => domain.machine,
@@ -70,10 +70,7 @@ fn identity(domain: &Domain, target: &MachineTarget, fresh: MachineId) -> Machin
     }
 }
 
-/// Looks whether this host can have the machine of a point, and changes nothing. Answers the warnings that its definition will get.
-///
-/// # Errors
-/// What is in the way.
+/// Dry run: checks that this host can take the VM of a point. Returns the warnings that the restore will give.
 pub async fn look(
     config: &MachineConfig,
     reader: &VaultReader,
@@ -117,8 +114,7 @@ pub async fn look(
 }
 
 impl Anew {
-    /// Reads what the point has of the machine, and looks whether this host can have it. So what is in the way shows before the disks are written. `fresh` is its UUID, if
-    /// it does not keep that of the point.
+    /// Reads the VM's files from the point and checks for conflicts before any disk is written. `fresh` is the UUID for a new identity.
     pub async fn new(
         config: MachineConfig,
         reader: &VaultReader,
@@ -192,19 +188,18 @@ impl Anew {
         })
     }
 
-    /// Its UUID.
     pub fn machine(&self) -> MachineId {
         self.machine
     }
 
-    /// Defines the machine with its restored disks, by their targets, and starts it if that is wanted. Answers what a person has to know about it. `now`: its disks still
-    /// stand on the point.
+    /// Defines the VM with its restored `disks` (by target), and starts it if requested. Returns warnings for the operator.
+    /// `now` is set for instant recovery, where the point still backs the disks.
     pub async fn define(
         mut self,
         disks: BTreeMap<String, (PathBuf, &'static str)>,
         now: Option<&Moving>,
     ) -> Result<Vec<String>, LiveError> {
-        // ◆ Somebody may have started or saved the old machine while its disks were written.
+        // ◆ Check again: the old VM may have been started or saved while its disks were written.
         check_room(&self.config, self.machine, &self.target.name, self.replaces).await?;
         let (mut definition, notes) = renew(
             &self.before,
@@ -224,7 +219,7 @@ impl Anew {
             now.stand(&mut definition);
         }
         self.notes.extend(notes);
-        // Now, because they may explain why libvirt refuses the machine.
+        // Log the warnings first, because they may explain why libvirt refuses the VM.
         self.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let file = self.folder.join(DEFINITION);
         self.files.push((file.clone(), definition.to_string().into_bytes()));
@@ -248,8 +243,8 @@ impl Anew {
     }
 }
 
-/// Refuses a name or a UUID that another machine of this host has. The old machine itself may be replaced while it is off and has no saved memory. Answers
-/// whether it is there.
+/// Refuses a name or UUID that another VM on this host has. The old VM may be replaced if it is off and has no saved memory.
+/// Returns whether the old VM exists.
 async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, replaces: bool) -> Result<bool, LiveError> {
     let hypervisor = config.hypervisor.as_ref();
     let mut is_there = false;
@@ -275,7 +270,7 @@ async fn check_room(config: &MachineConfig, machine: MachineId, name: &str, repl
     Ok(is_there)
 }
 
-/// Warnings about what libvirt keeps of a machine that gets another definition.
+/// Warnings about the snapshots and checkpoints that libvirt keeps when a VM is redefined.
 async fn old_state(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Vec<String>, HypervisorError> {
     let mut checkpoints = hypervisor.checkpoints(machine).await?;
     checkpoints.retain(|name| super::name::parse_bitmap(name).is_none());
@@ -296,7 +291,7 @@ async fn old_state(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Ve
         .collect())
 }
 
-/// Makes a folder that QEMU and its helpers can pass, because they run as other users.
+/// Creates a directory that QEMU and its helpers can traverse, because they run as other users.
 pub fn make_folder(path: &Path) -> Result<(), SinkError> {
     if path.is_dir() {
         return Ok(());

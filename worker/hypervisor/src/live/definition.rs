@@ -1,7 +1,6 @@
-//! The definition of a machine that is made of a point. Pure.
+//! Builds the libvirt definition of a restored VM. Pure.
 //!
-//! The new machine finds its disks where the restore put them, and can run beside the old one: nothing of the host belongs to both. What it lacks
-//! is told.
+//! The new VM uses the restored disks and can run beside the old one, because they share no host resource. Each omission gives a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -11,20 +10,18 @@ use tresor_vocabulary::ids::MachineId;
 use super::domain::{Domain, DomainError, controller, is_same_disk, writable_firmware};
 use super::xml::{Element, Node};
 
-/// What a new machine is to be.
+/// The requested properties of the new VM.
 #[derive(Debug, Clone)]
 pub struct Wishes<'a> {
-    /// Its name.
     pub name: &'a str,
-    /// Its UUID.
     pub machine: MachineId,
-    /// It takes the place of the old one: so it keeps what only one machine can have.
+    /// The VM replaces the old one, so it keeps what only one VM can have, such as MAC addresses and host devices.
     pub same_identity: bool,
     /// The host's network for each network of the point.
     pub networks: &'a BTreeMap<String, String>,
     /// The image of each disk by its target, and its format.
     pub disks: BTreeMap<String, (PathBuf, &'static str)>,
-    /// The file with the variables of its firmware; none: it gets new ones.
+    /// The file with the firmware variables. With `None` the VM gets fresh ones.
     pub variables: Option<&'a Path>,
     /// Its own copy of a firmware that the guest writes to.
     pub firmware: Option<&'a Path>,
@@ -34,22 +31,19 @@ pub struct Wishes<'a> {
     pub exists: fn(&str) -> bool,
 }
 
-/// Parts of a network card that the guest sees. All others belong to the host's end of it.
+/// Elements of a network card that the guest sees. All others configure the host side.
 const CARD: [&str; 7] = ["mac", "model", "address", "alias", "boot", "mtu", "rom"];
 
-/// How a disk's image was found and read. The restore writes what the guest saw, so there are no layers and no encryption below it.
+/// Elements that locate and open a disk's image. The restore writes what the guest saw, so no backing chain or encryption remains.
 const IMAGE: [&str; 5] = ["source", "backingStore", "mirror", "auth", "encryption"];
 
 /// Files that the host gives to a machine when it starts.
 const BOOT_FILES: [&str; 5] = ["os/loader", "os/kernel", "os/initrd", "os/dtb", "os/acpi/table"];
 
-/// Attributes by which a device names something of its host.
+/// Attributes by which a device refers to a host resource.
 const OF_HOST: [&str; 7] = ["path", "file", "dir", "dev", "evdev", "socket", "service"];
 
-/// The stored definition with the disks that the machine ran with, because the point has those. Also answers what else the two definitions differ in.
-///
-/// # Errors
-/// When one of them is no definition.
+/// The stored definition with the disks that the VM ran with, because the point has those. Also returns the other differences as warnings.
 pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<String>), DomainError> {
     let (kept, ran) = (Domain::of(stored)?, Domain::of(running)?);
     let (mut domain, mut notes) = (stored.clone(), Vec::new());
@@ -75,7 +69,7 @@ pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<St
         let mut new = unplaced(element);
         let old = devices.children_mut("disk").find(|old| target(old) == disk.target);
         match old {
-            // It keeps its place and its boot order.
+            // The disk keeps its address and boot order.
             Some(old) => {
                 new.drop_children(&["address"]);
                 let place = old
@@ -112,7 +106,7 @@ pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<St
     Ok((domain, notes))
 }
 
-/// A device of a running machine, without what the stored definition may have given to another or may lack: PCI address, boot order and I/O thread.
+/// Strips a live device of its PCI address, boot order and I/O thread. The stored definition may lack them or assign them to another device.
 fn unplaced(device: &Element) -> Element {
     let mut device = device.clone();
     if device.child("address").and_then(|address| address.attribute("type")) != Some("drive") {
@@ -131,7 +125,7 @@ fn target(disk: &Element) -> &str {
     target.unwrap_or_default()
 }
 
-/// The first thing of the host that a device names.
+/// The first host resource that a device refers to.
 fn of_host(device: &Element) -> Option<String> {
     let named = OF_HOST
         .iter()
@@ -142,7 +136,7 @@ fn of_host(device: &Element) -> Option<String> {
     named.or_else(|| device.elements().filter(|part| part.name != "target").find_map(of_host))
 }
 
-/// The new definition, and what a person has to know about the machine.
+/// Returns the new definition, and warnings for the operator.
 pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
     let mut domain = before.clone();
     let mut notes = Vec::new();
@@ -151,14 +145,14 @@ pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
     say(&mut domain, "name", wishes.name);
     say(&mut domain, "uuid", &uuid);
     if let Some(generation) = domain.child_mut("genid") {
-        // ◆ Windows learns by a new one that the machine has gone back in time. Else domain controllers would use numbers twice.
+        // ◆ A new generation id tells Windows that the VM was rolled back. Otherwise domain controllers would reuse numbers.
         *generation = Element::new("genid");
     }
     for system in domain
         .children_mut("sysinfo")
         .flat_map(|info| info.children_mut("system"))
     {
-        // libvirt refuses a machine in which the two differ.
+        // libvirt refuses a VM whose SMBIOS UUID differs from its own.
         let is_uuid = |entry: &&mut Element| entry.attribute("name") == Some("uuid");
         for entry in system.children_mut("entry").filter(is_uuid) {
             entry.nodes = vec![Node::Text(uuid.clone())];
@@ -194,7 +188,7 @@ pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
             ));
         }
     }
-    // Nobody knows what these options open on the host: an image, a tap device, a port. The prefix of their namespace is free.
+    // Raw QEMU options may open any host resource: an image, a tap device, a port. Their XML namespace prefix is arbitrary.
     let is_options = |element: &Element| element.name.ends_with(":commandline");
     if let Some(options) = before.elements().find(|element| is_options(element)) {
         let words: Vec<&str> = options.elements().filter_map(|word| word.attribute("value")).collect();
@@ -228,7 +222,7 @@ fn say(of: &mut Element, name: &str, text: &str) {
     }
 }
 
-/// Changes a device for the new machine; false: the machine does not have it.
+/// Adapts a device to the new VM. Returns `false` if the device must be dropped.
 fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> bool {
     match device.name.as_str() {
         "emulator" => return (wishes.exists)(&device.text()),
@@ -236,7 +230,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
         "interface" => change_card(device, wishes, notes),
         "tpm" if device.at("backend").and_then(|backend| backend.attribute("type")) == Some("emulator") => {
             for backend in device.children_mut("backend") {
-                // Without a source, its state is where libvirt looks for it by the UUID.
+                // Without a source, libvirt finds the state by the VM's UUID.
                 backend.drop_children(&["source"]);
                 let source = |file: &Path| {
                     Element::new("source")
@@ -265,11 +259,11 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
                 listen.attributes.retain(|(name, _)| name != "socket");
             }
         }
-        // Its number is the host's.
+        // The CID must be unique on the host.
         "vsock" => device
             .children_mut("cid")
             .for_each(|cid| *cid = Element::new("cid").with("auto", "yes")),
-        // Sound cards refer to it, so it stays, and is silent.
+        // Sound cards refer to this backend, so keep it but mute it.
         "audio" if of_host(device).is_some() => {
             notes.push(String::from("the machine's sound does not reach the host"));
             *device = Element::new("audio")
@@ -279,7 +273,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
         // These lead to the machine's own display.
         "channel" if matches!(device.attribute("type"), Some("spiceport" | "qemu-vdagent")) => {}
         "serial" | "console" | "parallel" | "channel" => {
-            // libvirt itself makes the socket of such a channel, as the guest agent has one.
+            // libvirt creates the socket of such a channel itself, as for the guest agent.
             let gets_socket = device.name == "channel" && device.attribute("type") == Some("unix");
             if !gets_socket && device.child("source").is_some() {
                 let repeats_port = device.name == "console"
@@ -302,7 +296,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
             }
             device.drop_children(&["source", "protocol", "log"]);
         }
-        // ◆ Also kinds that we do not know: no two machines may share what a device has on the host.
+        // ◆ This includes unknown device kinds: two VMs must never share a device's host resource.
         kind => {
             let shared = of_host(device);
             if shared.is_some() || matches!(kind, "hostdev" | "filesystem" | "shmem" | "lease") {
@@ -396,7 +390,7 @@ fn change_card(card: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>)
         source.set(kind, here);
         return;
     }
-    // A card at nothing needs no network of this host, so the machine can start.
+    // A disconnected card needs no network on this host, so the VM can start.
     if !matches!(card.attribute("type"), Some("user" | "ethernet")) {
         card.set("type", "ethernet");
         card.nodes

@@ -1,5 +1,4 @@
-//! Tells coordinators which machines the hypervisor has: so jobs find them wherever they run, and rules protect new ones. On the way it ends backup jobs that
-//! nobody looks after.
+//! Reports the hypervisor's VMs to the coordinators, so that jobs find them and rules protect new ones. Also ends orphaned backup jobs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,15 +17,15 @@ use super::{Bitmaps, bitmaps, janitor, name};
 use crate::port::machine::SeenMachine;
 use crate::port::{CallError, Coordinator, Life};
 
-/// How often machines are looked at.
+/// Minimum pause between scans.
 const EVERY: Duration = Duration::from_secs(30);
-/// On a host with many machines, the pause is so many times as long as the look.
+/// The pause is at least this multiple of the scan's duration, which matters on hosts with many VMs.
 const REST: u32 = 20;
 
-/// The bitmaps in the images of a running machine, with the number of its run. Without a taint, only the next run can have others.
+/// Cached names of the bitmaps in a running VM's images, with its domain id. In an untainted VM they change only with the next start.
 type InImages = Option<(Option<u32>, Vec<String>)>;
 
-/// Reports for one life, until it is not the worker's last any more.
+/// Reports for one incarnation of the worker, until that incarnation is fenced.
 pub async fn report(
     (hypervisor, bitmaps): (Arc<dyn Hypervisor>, Bitmaps),
     coordinator: Arc<dyn Coordinator>,
@@ -48,12 +47,12 @@ pub async fn report(
                             if known.get(&machine).is_some_and(|seen| seen.state != State::Off) {
                                 traces::tidy(hypervisor, bitmaps, machine, Which::OfItem(item, None)).await;
                             } else {
-                                // The service may not write to images. Their bitmaps go when the machine runs again.
+                                // The service is not allowed to write to images. Their bitmaps are removed when the VM runs again.
                                 let _ = Cleanup::default().checkpoints(hypervisor, machine).await;
                             }
                         }
                     }
-                    // The agent's own calls hear the same, and begin another life.
+                    // The agent's own calls are fenced too, and it starts a new incarnation.
                     Err(CallError::Refused { kind: Kind::Fenced, .. }) => return,
                     Err(error) => tracing::debug!(%error, "could not report the machines of this host"),
                 }
@@ -73,7 +72,7 @@ fn word(state: &State) -> &'static str {
     }
 }
 
-/// Looks at all machines. One that does not answer is as it was: it is not gone.
+/// Scans all VMs. A VM that does not answer keeps its last known state.
 async fn look(
     hypervisor: &dyn Hypervisor,
     bitmaps: Bitmaps,
@@ -140,8 +139,8 @@ pub(super) async fn see(
     })
 }
 
-/// What a definition says about a machine, for rules: its title, and all texts and attributes of its metadata. Names have the path to them, without prefixes: what
-/// `<nova:owner><nova:project uuid="7">web</nova:project></nova:owner>` says is `owner/project` and `owner/project/uuid`. Of several with one name the first counts.
+/// Flattens a VM's title and metadata into keys for rules. A key is the XML path without prefixes, and the first duplicate wins.
+/// `<nova:owner><nova:project uuid="7">web</nova:project></nova:owner>` gives `owner/project` and `owner/project/uuid`.
 fn metadata(definition: &Element) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let titles = definition.children("title").map(|title| (String::from("title"), title));

@@ -1,4 +1,4 @@
-//! What libvirt's definition of a machine says that a backup has to know. Pure.
+//! Extracts what a backup needs from libvirt's definition of a VM. Pure.
 
 use std::path::PathBuf;
 
@@ -6,20 +6,17 @@ use tresor_vocabulary::ids::MachineId;
 
 use super::xml::{Element, XmlError};
 
-/// Images below one another that are looked at.
+/// Maximum depth to which a backing chain is read.
 const CHAIN_MAX: usize = 256;
-/// What the names of images in storage pools begin with.
+/// Name prefix of images in storage pools.
 const VOLUME: &str = "volume:";
-/// Characters of a domain's name in the name of its folder.
+/// Characters of a domain's name that appear in its directory name.
 const FOLDER_NAME_MAX: usize = 20;
 
-/// A definition that does not say what it must.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DomainError {
-    /// It is no XML.
     #[error(transparent)]
     Xml(#[from] XmlError),
-    /// Something is missing.
     #[error("the machine's definition has no valid {what}")]
     Lacks {
         /// `name`, `uuid`, …
@@ -27,46 +24,41 @@ pub enum DomainError {
     },
 }
 
-/// What a guest sees in a disk's place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Medium {
-    /// A disk.
     Disk,
-    /// Something that is put in and taken out.
+    /// A removable medium, such as a CD.
     Removable,
-    /// A device of the host that the guest speaks to directly.
+    /// A host device that the guest accesses directly.
     HostDevice,
 }
 
-/// What a guest notices if a write of it cannot be done.
+/// What a guest sees when a write fails, according to the disk's `error_policy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failing {
-    /// It pauses if space is short, and writes again when it goes on. Other errors reach it, unless its policy is `stop`.
+    /// The VM pauses if space runs out, and retries on resume. Other errors reach the guest, unless the policy is `stop`.
     Pauses,
-    /// It gets an error.
+    /// The guest gets an error.
     IsTold,
-    /// Nothing: the write is lost.
+    /// The write is silently lost.
     IsDeceived,
 }
 
-/// A disk of a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DomainDisk {
-    /// What the guest's controller calls it, `vda`: the only name that every disk has.
+    /// The target device, such as `vda`. It is the only name that every disk has.
     pub target: String,
-    /// What it is for the guest.
     pub medium: Medium,
-    /// `qcow2`, `raw`, …; empty where nothing is said.
+    /// `qcow2`, `raw`, …; empty if unspecified.
     pub format: String,
-    /// Its image: a path, or what names it on a server. None: the drive is empty.
+    /// The image's path, or its name on a server. `None` for an empty drive.
     pub image: Option<String>,
-    /// The images below, the nearest first. The definition of a machine that is off may leave them to the image's header.
+    /// The backing images, the nearest first. The definition of a stopped VM may leave them to the image's header.
     pub below: Vec<String>,
-    /// The format of each of those.
     pub formats_below: Vec<String>,
-    /// The definition says that nothing is below the last of them.
+    /// The definition ends the backing chain explicitly.
     pub is_chain_closed: bool,
-    /// Of a running machine: how the names of QEMU's block nodes begin, for its image and for those below.
+    /// Name prefixes of QEMU's block nodes for the image and its backing images. Only a running VM has them.
     pub nodes: Vec<String>,
     /// Its image is a regular file that the definition names by its path.
     pub is_file: bool,
@@ -78,34 +70,30 @@ pub struct DomainDisk {
     pub has_io_thread: bool,
     /// Bytes of a logical sector, if the definition names them.
     pub sector_size: Option<u32>,
-    /// The guest cannot write to it.
     pub is_read_only: bool,
-    /// Other machines write to it, too.
+    /// Other VMs write to it, too.
     pub is_shared: bool,
-    /// What the guest writes is dropped when it ends.
+    /// The guest's writes are discarded when the VM stops.
     pub is_transient: bool,
-    /// What happens if a write fails, as it does where the scratch file of a backup is full.
+    /// What happens if a write fails, for example because a backup's scratch space is full.
     pub failing: Failing,
 }
 
-/// A machine as libvirt defines it.
+/// A VM as libvirt defines it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Domain {
-    /// Its UUID.
     pub machine: MachineId,
-    /// Its name on this host.
     pub name: String,
-    /// Its number, while it runs.
+    /// libvirt's domain id, while the VM runs.
     pub number: Option<u32>,
-    /// Its disks, in order.
     pub disks: Vec<DomainDisk>,
-    /// A guest agent may answer. Of a machine that runs, libvirt says whether one is connected.
+    /// A guest agent channel exists. For a running VM, libvirt does not report it as disconnected.
     pub has_agent: bool,
-    /// The file with the variables of its firmware.
+    /// The NVRAM file with the firmware variables.
     pub variables: Option<PathBuf>,
     /// The image of its firmware, if the guest writes to that.
     pub firmware: Option<PathBuf>,
-    /// Where its emulated TPM keeps its state; none: it has none.
+    /// `None` if the VM has no emulated TPM.
     pub tpm: Option<TpmState>,
     /// Files of the host that the guest uses as persistent memory.
     pub persistent_memory: Vec<String>,
@@ -114,21 +102,18 @@ pub struct Domain {
 /// Where an emulated TPM keeps its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TpmState {
-    /// In libvirt's folder for the machine.
+    /// In libvirt's default directory for the VM.
     Usual,
-    /// In this folder.
     Folder(PathBuf),
-    /// In this file or device, which has another format than the files in a folder.
+    /// In this file or device, whose format differs from that of the files in a directory.
     File(PathBuf),
 }
 
 impl Domain {
-    /// Reads a definition.
     pub fn parse(text: &str) -> Result<Self, DomainError> {
         Self::of(&Element::parse(text)?)
     }
 
-    /// As [`Self::parse`], of a definition that was read.
     pub fn of(domain: &Element) -> Result<Self, DomainError> {
         let lacks = |what| DomainError::Lacks { what };
         if domain.name != "domain" {
@@ -159,23 +144,21 @@ impl Domain {
         })
     }
 
-    /// The name of the folder that libvirt makes for a running machine, and in which AppArmor lets it make files: `domain-NUMBER-NAME`, with the first
-    /// twenty characters of its name.
+    /// libvirt's directory for a running VM, where AppArmor lets it create files: `domain-NUMBER-NAME`, with the name's first 20 characters.
     pub fn folder_name(&self) -> Option<String> {
         let name: String = self.name.chars().take(FOLDER_NAME_MAX).collect();
         self.number.map(|number| format!("domain-{number}-{name}"))
     }
 
-    /// A disk by its target.
     pub fn disk(&self, target: &str) -> Option<&DomainDisk> {
         self.disks.iter().find(|disk| disk.target == target)
     }
 }
 
-/// Whether two definitions of one target mean one disk: the same image, or one that was put above or taken off it since.
+/// Whether two definitions of one target mean the same disk: the same image, or an overlay was added or removed since.
 ///
-/// ◆ The bitmaps of one point have one name on all disks of a machine. Where disks have changed places since the parent point, each of them has a good
-/// bitmap, of the other disk's changes. A template that both stand on makes them no one disk, so only the upper images count.
+/// ◆ A point's bitmaps have the same name on all disks of a VM. After two disks swap targets, each has an intact bitmap of the other's changes.
+/// A shared template does not make two disks the same, so only the top images count.
 pub fn is_same_disk(before: &DomainDisk, now: &DomainDisk) -> bool {
     let (Some(old), Some(new)) = (&before.image, &now.image) else {
         return false;
@@ -226,7 +209,7 @@ fn disk(disk: &Element, devices: &Element) -> Result<DomainDisk, DomainError> {
     })
 }
 
-/// How the names of a layer's block nodes begin. libvirt derives them from the layer's index, and `bare` writes them out.
+/// The name prefix of a layer's block nodes. libvirt derives it from the layer's index, and `bare` gives the full name.
 fn node(layer: &Element) -> Option<String> {
     let said = |name| layer.attribute(name).or_else(|| layer.child("source")?.attribute(name));
     let indexed = said("index").map(|index| format!("libvirt-{index}"));
@@ -259,7 +242,7 @@ fn tpm(tpm: &Element) -> Option<TpmState> {
     })
 }
 
-/// What names the image of a disk or of a layer below one.
+/// The name of the image of a disk or backing layer.
 fn image(of: &Element) -> Option<String> {
     let source = of.child("source")?;
     let said = |name: &str| source.attribute(name).filter(|value| !value.is_empty());
@@ -279,7 +262,7 @@ fn image(of: &Element) -> Option<String> {
     }
 }
 
-/// The storage pool and the name of an image that is named by them.
+/// Splits the name of a pool image into pool and volume.
 pub(super) fn volume(image: &str) -> Option<(&str, &str)> {
     image.strip_prefix(VOLUME)?.split_once('/')
 }

@@ -1,4 +1,4 @@
-//! Why a running machine could not be backed up.
+//! Errors of VM backups and restores.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,137 +14,106 @@ use crate::job_error::JobError;
 use crate::sink::SinkError;
 use crate::source::SourceError;
 
-/// Why a running machine could not be backed up.
 #[derive(Debug, thiserror::Error)]
 pub enum LiveError {
-    /// The worker is told to see no machines.
     #[error("this worker does not use libvirt")]
     Off,
-    /// It did not do what was asked.
     #[error(transparent)]
     Hypervisor(#[from] HypervisorError),
-    /// What it says of the machine makes no sense.
     #[error(transparent)]
     Domain(#[from] DomainError),
     /// libvirt or QEMU is too old.
     #[error("libvirt on this host cannot back up machines while they run")]
     Unable,
-    /// Another job is in the way.
     #[error("the machine is busy with {0}")]
     Busy(String),
-    /// Too little room for scratch files.
     #[error(transparent)]
     Room(#[from] TooLittleRoom),
-    /// The folder for scratch files cannot be looked at.
     #[error("could not look at {}, where scratch files go", folder.display())]
     Scratch {
-        /// The folder.
         folder: PathBuf,
-        /// What the system said.
         source: io::Error,
     },
-    /// A socket there would have too long a path.
     #[error("the path of {} is too long for a socket in it", .0.display())]
     LongPath(PathBuf),
-    /// No guard takes the orders, or it is gone.
+    /// The guard did not start, refused its orders, or exited.
     #[error("{0}")]
     Guard(String),
-    /// The hook failed, and the item wants no backup without it.
+    /// The hook failed, and the item requires it.
     #[error("the hook failed: {0}")]
     Hook(String),
-    /// The job did not begin.
     #[error("the backup did not begin: {0}")]
     NotBegun(String),
-    /// QEMU may abort at the end of the backup.
     #[error("disk {disk} has an I/O thread, and a backup of such a disk can crash QEMU {version}")]
     IoThread {
-        /// Its target.
         disk: String,
-        /// Of the QEMU that runs.
         version: String,
     },
-    /// A disk of the job cannot be read.
     #[error("could not read disk {disk} of the machine")]
     Export {
-        /// Its target.
         disk: String,
-        /// What happened.
         source: SourceError,
     },
-    /// The job ended before everything was read.
     #[error("the backup ended early: {0}")]
     Ended(End),
     /// Only QEMU can show a disk as the guest sees it.
     #[error("disk {disk} can be read only while the machine runs: {why}")]
     OnlyRunning {
-        /// Its target.
         disk: String,
-        /// Why.
         why: String,
     },
-    /// What was read of a machine that was off is of no one moment.
+    /// A stopped VM was started during its backup, so the data read are inconsistent.
     #[error("the machine was started while its disks were read")]
     Started,
-    /// There is nothing to back up.
     #[error("machine {0} has no disk that can be backed up")]
     NoDisks(String),
-    /// Its guest would never hear that QEMU dropped a write.
+    /// The disk has `error_policy='ignore'`, so its guest would never learn of a dropped write.
     #[error("the guest would lose writes to disk {0} if the scratch space of the backup were full")]
     Lossy(String),
-    /// The point is of disks alone.
+    /// The point has only disks.
     #[error("point {0} does not have a machine's definition")]
     NoDefinition(PointId),
-    /// Another machine is in the way of a new one.
+    /// An existing VM has the name or UUID of the new one.
     #[error("this host already has machine {0}")]
     Taken(String),
-    /// A machine would resume with memory that does not fit its restored disks.
     #[error("machine {0} has saved memory, which would corrupt the restored disks at its next start")]
     Saved(String),
-    /// A file of a new machine cannot be written.
+    /// A file of a restored VM cannot be written.
     #[error(transparent)]
     File(#[from] SinkError),
-    /// libvirt does not take a new machine, whose disks are there.
     #[error("the disks are restored, but libvirt did not define the machine: {why}")]
     Undefined {
-        /// Its definition.
+        /// The file with the rejected definition.
         file: PathBuf,
-        /// What libvirt said.
         why: String,
     },
-    /// A machine that runs on a recovery point does not start.
+    /// Instant recovery: the VM does not start.
     #[error("machine {name} does not start: {why}")]
     Unstarted {
-        /// Its name.
         name: String,
-        /// What libvirt said.
         why: String,
     },
-    /// The same cannot have disks of another format.
     #[error("a machine that starts at once has qcow2 disks")]
     NotQcow2,
-    /// The same gets new disks, and something is where one of them would be.
     #[error("{} exists already, and a machine that starts at once gets new disks", .0.display())]
     HasDisks(PathBuf),
-    /// The same is paused, and does not go on.
+    /// Instant recovery: the VM stays paused on an I/O error.
     #[error("machine {0} is paused because it cannot read or write a disk")]
     Halted(String),
-    /// The same was removed without its disks.
+    /// Instant recovery: the VM was undefined, but its disks remain.
     #[error("machine {0} was removed, but its disks still need the recovery point")]
     Removed(String),
-    /// The same was killed and started again, before its disks had all that QEMU had in memory.
+    /// Instant recovery: the VM was killed and restarted before QEMU had flushed its images.
     #[error(
         "machine {0} reads zeros where its disks should have data: it was killed before QEMU had written them, and started again at once"
     )]
     Torn(String),
-    /// All data of its disks were moved, but QEMU keeps some of that in memory.
+    /// Instant recovery: all data were streamed, but QEMU does not flush the images.
     #[error("QEMU does not write all that it has in memory of the disks of machine {0}")]
     Unwritten(String),
-    /// A new machine does not start.
     #[error("machine {name} is restored, but it did not start: {why}")]
     NotStarted {
-        /// Its name.
         name: String,
-        /// What libvirt said.
         why: String,
     },
 }
@@ -158,7 +127,6 @@ impl From<LiveError> for WorkerError {
 crate::error::from_through!(JobError, WorkerError: LiveError);
 
 impl LiveError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Hypervisor(error) => error.kind(),
@@ -175,7 +143,7 @@ impl LiveError {
             | Self::Taken(_)
             | Self::NotQcow2
             | Self::HasDisks(_)
-            // Another try would find the disks in its way.
+            // A retry would fail on the disks that are already restored.
             | Self::Undefined { .. }
             | Self::NotStarted { .. } => Kind::Invalid,
             Self::File(error) => error.kind(),
@@ -201,7 +169,6 @@ impl LiveError {
         }
     }
 
-    /// What a person can do.
     pub fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::Undefined { file, .. } => {

@@ -1,7 +1,7 @@
-//! Hooks: programs of the host that speak to applications before a guest is held, and after it was let go.
+//! Hooks: host programs that quiesce applications before a guest is frozen or paused, and release them afterwards.
 //!
-//! An item names a hook and never carries a command. ◆ Whoever may change items must not run what they like on a host. So a hook counts only if nobody but root
-//! can change or replace it.
+//! An item names a hook and never carries a command. ◆ The right to edit items must not allow arbitrary code on a host.
+//! So a hook runs only if nobody but root can change or replace it.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -16,19 +16,18 @@ use tresor_vocabulary::ids::MachineId;
 
 use crate::qemu::tool::Output;
 
-/// Where hooks are, unless somebody says otherwise.
+/// The default hook directory.
 pub const FOLDER: &str = "/etc/tresor/hooks";
-/// Where programs of a hook are looked for.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Most of what a hook complains about that is kept: its end says why it failed.
+/// Bytes kept from the end of a hook's stderr, where it says why it failed.
 const COMPLAINT_MAX: usize = 16 << 10;
-/// How long is waited for what a hook wrote just before it ended.
+/// How long to drain stderr after a hook has exited.
 const LAST_WORDS_MAX: Duration = Duration::from_millis(500);
 
-/// Runs a hook, which gets `before` or `after` and the machine's UUID as its arguments. Answers why it failed, for people.
+/// Runs a hook with the arguments `before` or `after` and the VM's UUID. The error is a message for the operator.
 pub async fn run(folder: &Path, name: &str, phase: &str, machine: MachineId, limit: Duration) -> Result<(), String> {
     let mut command = Command::new(program(folder, name)?);
-    // What the worker has in its environment is not for others. In the folder for short-lived files a hook can leave something for its second run.
+    // Do not leak the worker's environment. A hook can leave state for its second run in `TMPDIR`.
     command.env_clear().env("PATH", PATH).env("LC_ALL", "C");
     command.env("TMPDIR", std::env::temp_dir()).current_dir("/");
     command.args([phase, &machine.to_string()]);
@@ -40,10 +39,9 @@ pub async fn run(folder: &Path, name: &str, phase: &str, machine: MachineId, lim
     }
 }
 
-/// Waits for the end of a hook. None: it took too long, and was killed with all that it began.
+/// Waits for a hook to exit. `None` means that it timed out, and its process group was killed.
 ///
-/// Its end is that of its first process. It may leave another one that keeps a database quiet until the guest goes on. That one has the hook's pipe open, too, so the
-/// pipe's end says nothing.
+/// This waits for the first process, not for EOF. A hook may leave a child that keeps a database quiesced and also holds the pipe open.
 async fn finish(mut command: Command, limit: Duration) -> io::Result<Option<Output>> {
     let mut child = command
         .stdin(Stdio::null())
@@ -80,7 +78,7 @@ async fn finish(mut command: Command, limit: Duration) -> io::Result<Option<Outp
     }))
 }
 
-/// Reads a pipe to its end, and keeps what came last. Nothing is lost when the future is dropped.
+/// Reads a pipe to EOF and keeps the tail. Cancel safe.
 async fn hear(pipe: &mut Option<ChildStderr>, kept: &mut Vec<u8>) {
     let Some(pipe) = pipe else { return };
     let mut part = [0; 4096];
@@ -96,7 +94,7 @@ fn program(folder: &Path, name: &str) -> Result<PathBuf, String> {
     }
     let path = folder.join(name);
     let unusable = |error| format!("cannot use hook {}: {error}", path.display());
-    // ◆ Where a link leads counts, and where it is: both with all folders above.
+    // ◆ Check both a symlink's own path and its target, each with all parent directories.
     let named = std::path::absolute(&path).map_err(unusable)?;
     let file = named.canonicalize().map_err(unusable)?;
     for part in file.ancestors().chain(named.ancestors()) {
@@ -112,7 +110,7 @@ fn program(folder: &Path, name: &str) -> Result<PathBuf, String> {
     Ok(file)
 }
 
-/// Whether root alone can change a file, or replace what is in a folder. In a sticky one everybody keeps what is theirs.
+/// Whether only root can change a file or replace a directory's entries. In a sticky directory, users can replace only their own.
 fn is_roots(owner: u32, mode: u32) -> bool {
     const STICKY_FOLDER: u32 = 0o041_000;
     owner == 0 && (mode & 0o022 == 0 || mode & STICKY_FOLDER == STICKY_FOLDER)

@@ -1,4 +1,4 @@
-//! What is asked of whoever runs the machines.
+//! The port to the hypervisor.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,97 +15,77 @@ use super::xml::Element;
 pub use crate::port::guest::{Pause, State};
 use crate::qemu::QemuError;
 
-/// The one job that a machine can have.
+/// A VM's current hypervisor job. A VM has at most one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Job {
-    /// None.
     None,
-    /// A backup.
     Backup {
-        /// The Unix socket of its export; none: it has no such socket.
+        /// The Unix socket of its NBD export, if it has one.
         socket: Option<String>,
     },
-    /// Another one.
     Other {
-        /// What it is, for people.
+        /// A description for messages.
         name: String,
     },
 }
 
-/// What a guest agent says of its guest.
+/// The guest's status, as its agent reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Guest {
-    /// Its file systems are frozen now.
     pub is_frozen: bool,
-    /// It runs Windows.
     pub is_windows: bool,
 }
 
-/// How much of what is below an image was moved into it.
+/// Progress of streaming backing data into an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pulled {
-    /// So many bytes, and more will follow.
+    /// Bytes streamed so far.
     Bytes(u64),
-    /// All, and the hypervisor waits for [`Hypervisor::let_go`].
+    /// Streaming is complete, and the hypervisor waits for [`Hypervisor::let_go`].
     All,
 }
 
-/// Why the hypervisor did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum HypervisorError {
-    /// There is no such machine here: it was moved or removed.
+    /// The VM was migrated or removed.
     #[error("machine {machine} is not on this host")]
     Gone {
-        /// Which.
         machine: MachineId,
     },
-    /// It refused.
     #[error("could not {doing}: {why}")]
     Refused {
-        /// What was asked, such as `freeze the file systems`.
+        /// The operation, such as `freeze the file systems`.
         doing: &'static str,
-        /// What it said.
         why: String,
     },
-    /// It did not answer.
     #[error("could not {doing}: there was no answer within {} s", after.as_secs())]
     Silent {
-        /// What was asked.
         doing: &'static str,
-        /// How long was waited.
         after: Duration,
     },
-    /// The program that asks it could not do so.
+    /// The client program, such as `virsh`, could not run.
     #[error("could not {doing}")]
     Program {
-        /// What was to be asked.
         doing: &'static str,
-        /// What went wrong.
         #[source]
         source: QemuError,
     },
-    /// A file for an order could not be written.
+    /// The file for a request could not be written.
     #[error("could not write {}", path.display())]
     File {
-        /// The file.
         path: PathBuf,
-        /// What the system said.
         #[source]
         source: std::io::Error,
     },
-    /// Its answer makes no sense.
     #[error("could not {doing}: the answer cannot be read")]
     Unreadable {
-        /// What was asked.
         doing: &'static str,
-        /// What is wrong with the answer.
         #[source]
         source: DomainError,
     },
 }
 
 impl HypervisorError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Gone { .. } => Kind::Missing,
@@ -116,7 +96,6 @@ impl HypervisorError {
         }
     }
 
-    /// What a person can do.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Self::Gone { .. } => Some("`tresor item discover` shows where each machine is"),
@@ -127,12 +106,12 @@ impl HypervisorError {
     }
 }
 
-/// Who runs the machines of a host. Every call ends within a limit of its own, and dropping its future leaves at most the call itself running.
+/// Controls the VMs of a host. Every call has its own timeout, and dropping its future leaves at most that call running.
 ///
-/// ◆ After an error of a call that changes something, it may have been done all the same: callers look again instead of reading the error.
+/// ◆ A mutating call may take effect despite an error. So callers query the state again instead of interpreting the error.
 #[async_trait]
 pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
-    /// The socket at which a machine takes orders that may share its folder with others. None: each machine has a folder of its own.
+    /// The QMP socket of a VM that may share its directory with others. `None` if each VM has its own directory.
     fn qmp(&self) -> Option<&Path> {
         None
     }
@@ -143,10 +122,10 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
     /// All machines, also those that are off.
     async fn machines(&self) -> Result<Vec<MachineId>, HypervisorError>;
 
-    /// What a machine is now; of one that is off, what it will be.
+    /// The live definition, or the persistent one if the VM is off.
     async fn domain(&self, machine: MachineId) -> Result<Element, HypervisorError>;
 
-    /// What a machine will be at its next start, to define it anew.
+    /// The persistent definition, used to recreate the VM.
     async fn definition(&self, machine: MachineId) -> Result<Element, HypervisorError>;
 
     /// The sizes of a machine's disks as the guest sees them, by target. Disks whose sizes are not known are left out.
@@ -160,48 +139,38 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         })
     }
 
-    /// What a machine does.
-    ///
-    /// # Errors
-    /// When it cannot be asked. A machine that is not there is [`State::Off`].
+    /// A VM that does not exist is [`State::Off`].
     async fn state(&self, machine: MachineId) -> Result<State, HypervisorError>;
 
     /// The job that a machine has. One that is off has none.
     async fn job(&self, machine: MachineId) -> Result<Job, HypervisorError>;
 
-    /// Begins a backup job of all disks at one moment.
-    ///
-    /// # Errors
-    /// When it has not begun, as far as is known.
+    /// Begins a backup job for all disks at one point in time. The job may exist even after an error.
     async fn begin(&self, machine: MachineId, backup: &Element) -> Result<(), HypervisorError>;
 
     /// Asks the job to end. It has ended when [`Self::job`] says so.
     async fn abort(&self, machine: MachineId) -> Result<(), HypervisorError>;
 
-    /// Has a paused machine go on.
     async fn resume(&self, machine: MachineId) -> Result<(), HypervisorError>;
 
-    /// Has a machine stand still.
     async fn suspend(&self, machine: MachineId) -> Result<(), HypervisorError>;
 
-    /// Asks the guest agent about its guest. Whatever the agent does not say is false.
+    /// Queries the guest agent. Any flag that it does not report is false.
     async fn guest(&self, _machine: MachineId) -> Guest {
         Guest::default()
     }
 
-    /// Makes the guest's file systems quiet: all, or those at these mount points. Answers how many there are.
-    ///
-    /// # Errors
-    /// When they are not, as far as is known: a late freeze can still come. So a thaw always follows.
+    /// Freezes the file systems at `mounts`, or all if that is empty, and returns their number.
+    /// A freeze may take effect late even after an error, so a thaw must always follow.
     async fn freeze(&self, machine: MachineId, mounts: &[String], limit: Duration) -> Result<u32, HypervisorError>;
 
-    /// Lets the guest's file systems go on. Answers how many were quiet until then.
+    /// Thaws the guest's file systems. Returns how many were frozen.
     async fn thaw(&self, machine: MachineId) -> Result<u32, HypervisorError>;
 
     /// Sends a QMP command to the QEMU of a machine, and returns its answer. libvirt marks the machine as tainted until its next start.
     async fn monitor(&self, machine: MachineId, command: &str, arguments: Value) -> Result<Value, HypervisorError>;
 
-    /// Whether [`Self::monitor`] would change nothing in how the hypervisor regards the machine.
+    /// Whether the VM is already tainted, so that [`Self::monitor`] would not change its status.
     async fn is_tainted(&self, _machine: MachineId) -> Result<bool, HypervisorError> {
         Ok(true)
     }
@@ -239,29 +208,28 @@ pub trait Hypervisor: fmt::Debug + Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Enters a machine, or gives one that is off another definition.
+    /// Defines a VM, or redefines a stopped one.
     async fn define(&self, definition: &Element) -> Result<(), HypervisorError>;
 
-    /// Starts a machine that is off.
     async fn start(&self, machine: MachineId) -> Result<(), HypervisorError>;
 
-    /// Takes a machine's power.
+    /// Powers a VM off without a guest shutdown.
     async fn destroy(&self, machine: MachineId) -> Result<(), HypervisorError>;
 
     /// Whether a machine is paused because a file system of its host is full.
     async fn lacks_room(&self, machine: MachineId) -> Result<bool, HypervisorError>;
 
-    /// Has QEMU write what it has in memory of a running machine's images. The guest stands still for a moment. ◆ Nobody says whether all of it was written.
+    /// Makes QEMU flush a running VM's images, with a brief pause of the guest. ◆ QEMU does not report whether everything was written.
     async fn flush(&self, machine: MachineId) -> Result<(), HypervisorError>;
 
-    /// Begins to move what is below an image into that image, while its machine is on. The image stands on it until [`Self::let_go`].
+    /// Starts streaming the backing data into an image of a running VM. The image keeps its backing file until [`Self::let_go`].
     async fn pull(&self, machine: MachineId, image: &str) -> Result<(), HypervisorError>;
 
-    /// How far that is. None: nothing is moved there now.
+    /// The progress of the streaming; `None` if no job runs.
     async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<Pulled>, HypervisorError>;
 
-    /// Has an image stand on nothing any more, when all data were moved into it.
+    /// Detaches the backing file of a fully streamed image.
     ///
-    /// ◆ Only when the file has them by itself: what QEMU has in memory is lost with it, and nothing would tell then what the image stood on.
+    /// ◆ Call this only when the file itself holds all data. A crash loses what QEMU has in memory, and nothing would name the backing file any more.
     async fn let_go(&self, machine: MachineId, image: &str) -> Result<(), HypervisorError>;
 }

@@ -1,4 +1,4 @@
-//! Ends backup jobs that earlier backups of a machine have left. Nothing that is not ours is touched.
+//! Ends orphaned jobs of earlier backups of a VM. Foreign jobs are never touched.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use super::guard::lock::Place;
 use super::hypervisor::{Hypervisor, HypervisorError, Job, Pause, State};
 use super::leftovers::{Standing, standing};
 
-/// How long another job is waited for. Migrations and backups by others take longer; then the next attempt waits again.
+/// How long to wait for another job. If a migration or foreign backup takes longer, the next attempt waits again.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 const LOOK: Duration = Duration::from_secs(1);
-/// How long the end of a leftover is waited for when nobody wants to begin a backup.
+/// How long to wait for an orphaned job to end when no backup is waiting.
 const SWEEP_MAX: Duration = Duration::from_secs(60);
 
-/// What is in the way of a backup.
+/// Classifies the VM's current job.
 ///
-/// ◆ A guard outlives its job. So a job of ours is a leftover only if it is still there after its guard was missed: both may have ended between two questions.
+/// ◆ A guard outlives its job, and both may end between two queries. So a job is orphaned only if it still exists after its guard was found missing.
 async fn look(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Standing, HypervisorError> {
     loop {
         let job = hypervisor.job(machine).await?;
@@ -30,9 +30,9 @@ async fn look(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Standin
     }
 }
 
-/// Ends a job of ours that nobody looks after: its scratch files would grow until the guest pauses.
+/// Ends an orphaned job of ours, whose scratch files would grow until the guest pauses.
 pub(crate) async fn sweep(hypervisor: &dyn Hypervisor, machine: MachineId) {
-    // Who cannot be asked now is asked again soon.
+    // Ignore a failed query, because the next scan repeats it.
     if !matches!(look(hypervisor, machine).await, Ok(Standing::Leftover)) {
         return;
     }
@@ -43,7 +43,7 @@ pub(crate) async fn sweep(hypervisor: &dyn Hypervisor, machine: MachineId) {
     }
 }
 
-/// Waits until a machine has no job, and ends one of ours that nobody looks after.
+/// Waits until a VM has no job, and ends an orphaned job of ours.
 pub(crate) async fn clear(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<(), LiveError> {
     let mut waited = Duration::ZERO;
     let mut has_ended_one = false;
@@ -56,7 +56,7 @@ pub(crate) async fn clear(hypervisor: &dyn Hypervisor, machine: MachineId) -> Re
                     tracing::warn!(%machine, "ending a backup job of the machine that nobody looks after");
                 }
                 has_ended_one = true;
-                // Whether it has ended, the next look shows.
+                // The next poll shows whether the job has ended.
                 let _ = hypervisor.abort(machine).await;
                 String::from("a backup job of Tresor that does not end")
             }
@@ -67,14 +67,14 @@ pub(crate) async fn clear(hypervisor: &dyn Hypervisor, machine: MachineId) -> Re
         tokio::time::sleep(LOOK).await;
         waited += LOOK;
     }
-    // No guard was there to do it, and nobody else has a reason to leave it so.
+    // Resume in place of the missing guard. No other program wants the VM paused on an I/O error.
     if has_ended_one && hypervisor.state(machine).await? == State::Paused(Pause::IoError) {
         hypervisor.resume(machine).await?;
     }
     Ok(())
 }
 
-/// Whether a guard looks after a job. Where that cannot be found out, one does: the job is then left alone. So it is if libvirt is on another host.
+/// Whether a guard supervises a job. If that is unknown, as with libvirt on another host, it returns true, so the job is left alone.
 fn is_guarded(hypervisor: &dyn Hypervisor, job: &Job) -> bool {
     let Job::Backup { socket: Some(socket) } = job else {
         return true;

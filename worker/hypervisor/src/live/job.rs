@@ -1,10 +1,10 @@
-//! One backup of one machine, in steps between which others of its group can be waited for.
+//! The backup of one VM, split into steps so that a consistency group can synchronise between them.
 //!
 //! ```text
 //! Prepared::new ▸ hold ▸ begin ▸ release = LiveJob ▸ its disks are read ▸ all_read ▸ the point counts ▸ tidy
 //! ```
-//! ◆ The new bitmap exists before anything is read, and that of the parent until the new point counts. So whatever ends an attempt, the next one can read what
-//! changed.
+//! ◆ The new bitmap exists before anything is read, and the parent's bitmap stays until the new point is committed.
+//! So however an attempt ends, the next one can still be incremental.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -39,40 +39,39 @@ use crate::files;
 use crate::port::machine::{MachineAt, MachineWork};
 use crate::source::DiskSource;
 
-/// How long the disk of the scratch files may take to say how much is free.
+/// Timeout of the query for free scratch space.
 const ROOM_MAX: Duration = Duration::from_secs(20);
-/// How long is waited for a guest that cannot be let go, beside its hook. Its guard goes on trying, and its disks are read meanwhile.
+/// How long to wait for the guest's release, on top of the hook's timeout. After that the disks are read while the guard keeps trying.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
-/// How long is waited for the end of the job. Its guard goes on ending it.
+/// How long to wait for the job to end. After that the guard keeps trying.
 const END_MAX: Duration = Duration::from_secs(120);
-/// How often the hypervisor is asked whether a job that was read is still there, if it does not answer, and the pause between.
+/// Attempts, and the pause between them, to confirm that the job still exists after the last read.
 const ASKS_MAX: u32 = 3;
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// The first version of QEMU that a test has seen survive a backup of a disk with an I/O thread. Version 7.2.22 aborts when an NBD client disconnects.
+/// The first QEMU version that a test has seen survive a backup of a disk with an I/O thread. Version 7.2.22 aborts when an NBD client disconnects.
 const IO_THREADS_SAFE: u64 = 10;
 
-/// What is to be backed up.
 #[derive(Debug, Clone, Copy)]
 pub struct Wanted<'a> {
     pub machine: MachineId,
     pub work: &'a MachineWork,
     pub item: ItemId,
-    /// The point that is to be made.
+    /// The point to create.
     pub point: PointId,
     pub parent: Option<Parent<'a>>,
 }
 
-/// What a job belongs to.
+/// Identifies a backup job and its bitmaps.
 #[derive(Debug, Clone)]
 pub(super) struct About {
     pub(super) config: MachineConfig,
     pub(super) machine: MachineId,
     pub(super) item: ItemId,
     pub(super) point: PointId,
-    /// The point whose bitmap began the record of changes until now.
+    /// The point whose bitmap has tracked the changes so far.
     pub(super) marked: Option<PointId>,
-    /// Names the copy of that bitmap. It looks like the bitmap of a point that never counted, so any later backup removes it.
+    /// Names the copy of that bitmap. It looks like the bitmap of an uncommitted point, so any later backup removes it.
     copy: PointId,
 }
 
@@ -86,7 +85,7 @@ pub struct Prepared {
     domain: Domain,
     running: Element,
     socket: String,
-    /// How long is waited until the guest was let go.
+    /// How long to wait for the guest's release.
     release_max: Duration,
     held_since: Option<Instant>,
     held: Option<Held>,
@@ -104,9 +103,9 @@ impl Prepared {
             return Err(LiveError::Unable);
         }
         let about = About::of(config, &wanted);
-        // The lease names the item's newest point, and so its bitmap. All other bitmaps of the item are of attempts that made no point.
+        // The lease names the item's newest point, and so its bitmap. All other bitmaps of the item belong to attempts that made no point.
         about.remove(Which::OfItem(item, about.marked)).await;
-        // One that is due is compared with its record of changes, which is asked for as always.
+        // A periodic full read still fetches the bitmap, to check it against the data.
         let all = work.read_all.filter(|why| *why == Why::Distrusted);
         let look = look(config, machine, item, all, wanted.parent).await?;
         if look.state == State::Off {
@@ -131,7 +130,7 @@ impl Prepared {
             order: Order {
                 hold: match work.at {
                     MachineAt::Libvirt(_) => work.hold,
-                    // Nothing else gives all disks of a QEMU without libvirt one moment.
+                    // Without libvirt, only a pause gives all disks one point in time.
                     MachineAt::Qmp(_) => Hold::Suspend,
                 },
                 hook_may_fail: hook.map(|hook| hook.may_fail),
@@ -174,7 +173,7 @@ impl Prepared {
         })
     }
 
-    /// What the guard tells next. When the guest was let go is remembered, because that may come at any time.
+    /// Returns the guard's next message. Also records the guest's release, which may be reported at any time.
     async fn next(&mut self) -> Result<Told, LiveError> {
         match self.guard.told().await {
             None => Err(LiveError::Guard(String::from("the guard of the machine has gone"))),
@@ -183,7 +182,7 @@ impl Prepared {
                 if let Told::Held(Ok(())) = &told {
                     self.held_since = Some(Instant::now());
                 }
-                // What comes first: a hook may run for long after the guest was let go.
+                // Take the earlier message, because a hook may run long after the release.
                 if matches!(told, Told::GoesOn | Told::Released(_))
                     && let Some(since) = self.held_since.take()
                 {
@@ -197,7 +196,7 @@ impl Prepared {
         }
     }
 
-    /// Has the guest held. Where that fails, the point claims less, and the backup goes on.
+    /// Freezes or pauses the guest. If that fails, the backup continues with a lower consistency level.
     pub async fn hold(&mut self) -> Result<(), LiveError> {
         self.guard.ask(Ask::Hold).await;
         loop {
@@ -218,7 +217,7 @@ impl Prepared {
         }
     }
 
-    /// Lets the guest go, and connects to its disks of the moment that was held.
+    /// Releases the guest, and connects to the point-in-time exports of its disks.
     ///
     /// If that fails, the job ends in the background. The next attempt waits for that.
     pub async fn release(mut self) -> Result<LiveJob, LiveError> {
@@ -279,7 +278,7 @@ impl Prepared {
             }
             Ok::<_, LiveError>(())
         };
-        // Who is not let go in time is told of later.
+        // A timeout is no error here. The failed release is reported later.
         tokio::time::timeout(limit, released).await.unwrap_or(Ok(()))
     }
 
@@ -314,10 +313,10 @@ impl Prepared {
         Ok(opened)
     }
 
-    /// What has changed on each disk of the plan, or why all of it is read. The job must have begun.
+    /// The changes of each planned disk, or why it is read in full. The job must have begun.
     ///
-    /// ◆ Somebody may have made a snapshot between the plan and the job; during the job libvirt allows none. The new bitmap is then on another image than the
-    /// point's data, and would deceive the next backup. So the attempt fails.
+    /// ◆ A snapshot may have been taken between the plan and the job; libvirt allows none during the job. The new bitmap would then be on
+    /// another image than the point's data, and would mislead the next backup. So the attempt fails.
     async fn records(&self) -> Result<Vec<Result<Vec<Extent>, Why>>, LiveError> {
         let (hypervisor, machine) = (self.about.config.hypervisor.as_ref(), self.about.machine);
         let now = Domain::of(&hypervisor.domain(machine).await?)?;
@@ -362,7 +361,7 @@ impl Prepared {
         })
     }
 
-    /// Ends everything, and waits for that.
+    /// Cancels the backup, and waits for the cleanup.
     pub async fn give_up(mut self) {
         self.guard.ask(Ask::End).await;
         ended(&mut self.guard).await;
@@ -370,7 +369,7 @@ impl Prepared {
     }
 }
 
-/// ◆ No order of disconnecting avoids the abort, because a killed worker disconnects, too. The running QEMU is asked: it may be older than the installed one.
+/// ◆ No disconnect order avoids QEMU's abort, because a killed worker disconnects too. The running QEMU is asked: it may predate the installed one.
 async fn refuse_io_threads(
     hypervisor: &dyn Hypervisor,
     machine: MachineId,
@@ -389,9 +388,9 @@ async fn refuse_io_threads(
     }
 }
 
-/// What people should know of the scratch files of these disks.
+/// Warnings about the scratch files of these disks.
 ///
-/// ◆ With a full scratch file, QEMU fails writes that would have gone well without the backup. A guest that is told nothing of that has lost data by our doing.
+/// ◆ With a full scratch file, QEMU fails writes that would succeed without the backup. If the guest got no error, the backup would cause data loss.
 fn warnings(disks: &[&DomainDisk]) -> Result<Vec<String>, LiveError> {
     let mut warnings = Vec::new();
     for disk in disks {
@@ -417,7 +416,7 @@ fn warnings(disks: &[&DomainDisk]) -> Result<Vec<String>, LiveError> {
     Ok(warnings)
 }
 
-/// Closes all connections to a job, side by side: its guard waits for a few seconds only.
+/// Closes all connections to a job concurrently, because its guard waits only a few seconds.
 async fn hang_up(sources: &[Arc<LiveSource>]) {
     let mut each: Vec<BoxFuture<'static, ()>> = Vec::with_capacity(sources.len());
     for source in sources {
@@ -427,7 +426,7 @@ async fn hang_up(sources: &[Arc<LiveSource>]) {
     join_all(each).await;
 }
 
-/// Waits for the end of a job. Answers whether the machine goes on again, if it had paused because of it.
+/// Waits for a job to end. If the job had paused the VM, returns whether the VM was resumed.
 async fn ended(guard: &mut Guard) -> Option<bool> {
     let ended = async {
         loop {
@@ -467,7 +466,7 @@ impl About {
         .await;
     }
 
-    /// Removes the bitmap of a point, and the copy. ◆ No others: when this point counts, the next backup may begin at once, with a bitmap of its own.
+    /// Removes the bitmap of `point`, and the copy. ◆ No others: once this point is committed, the next backup may begin with its own bitmap.
     async fn forget(&self, point: Option<PointId>) {
         let points: Vec<PointId> = point.into_iter().chain([self.copy]).collect();
         self.remove(Which::OfPoints(self.item, &points)).await;
@@ -494,17 +493,17 @@ impl About {
     }
 }
 
-/// What is known of the changes of a disk since the parent point.
+/// A disk's known changes since the parent point.
 pub enum Record {
-    /// A bitmap names these.
+    /// The dirty extents of a bitmap.
     Bitmap(Vec<Extent>),
-    /// Nobody has written to the files of its image.
+    /// None of the image's files was modified.
     Untouched,
 }
 
-/// A disk as it was at the moment of the backup.
+/// A point-in-time view of a disk.
 pub struct LiveDisk {
-    /// Its target.
+    /// The disk's target, such as `vda`.
     pub name: String,
     pub source: Arc<dyn DiskSource>,
     /// What changed since the parent point, or why all of the disk is read.
@@ -514,27 +513,23 @@ pub struct LiveDisk {
     pub sector_size: Option<u32>,
 }
 
-/// A machine whose backup has begun. The guest goes on. When this is dropped, the job ends.
+/// A VM backup that has begun, with the guest released. Dropping it ends the job.
 pub struct LiveJob {
     pub(super) about: About,
-    /// The machine does not run.
     pub is_off: bool,
     pub disks: Vec<LiveDisk>,
-    /// What is kept with the point.
     pub attached: Attached,
     /// When it began, RFC 3339 in UTC.
     pub time: String,
     pub consistency: Consistency,
-    /// Why it is not more.
+    /// Why the consistency level is not higher.
     pub less: String,
-    /// The guest changed nothing from before the beginning until it was let go.
+    /// The guest wrote nothing from before the job began until its release.
     pub is_still: bool,
-    /// How the guest was held, in a word, and for how long.
+    /// The metric label and the duration of the freeze or pause.
     pub hold: &'static str,
     pub held_for: Duration,
-    /// Disks that are not read.
     pub left_out: Vec<(String, LeftOut)>,
-    /// What people should know, a sentence each.
     pub warnings: Vec<String>,
     /// Ends the job when everything was read.
     pub attended: Arc<Attended>,
@@ -542,11 +537,11 @@ pub struct LiveJob {
 }
 
 impl LiveJob {
-    /// Removes the bitmap that no backup needs any more, after the job has ended: that of the parent if the new point counts, else the new one.
+    /// Removes the obsolete bitmap after the job has ended: the parent's if the new point was committed (`counts`), else the new one.
     ///
-    /// A machine that is off has no new one. It keeps that of the parent, if its host keeps bitmaps in images.
+    /// A stopped VM has no new bitmap. It keeps the parent's if its host keeps bitmaps in images.
     ///
-    /// ◆ Where it is not known whether the point counts, nobody calls this: both stay, and the next lease names the one that counts.
+    /// ◆ Do not call this if the commit's outcome is unknown. Both bitmaps then stay, and the next lease names the committed point.
     pub fn tidy(&self, counts: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if self.is_off {
@@ -565,7 +560,7 @@ impl LiveJob {
     }
 }
 
-/// The end of a job, as who reads and who looks after it tell each other.
+/// Coordinates the end of a job between the reader and the task that supervises the connections.
 #[derive(Debug, Default)]
 pub struct Attended {
     is_read: CancellationToken,
@@ -575,19 +570,19 @@ pub struct Attended {
 }
 
 impl Attended {
-    /// Of a machine that has no job.
+    /// For a VM that has no job.
     pub(super) fn by_nobody() -> Self {
         let attended = Self::default();
         attended.has_ended.cancel();
         attended
     }
 
-    /// Ends the job when it is dropped.
+    /// A drop guard that ends the job.
     pub(super) fn guard(&self) -> DropGuard {
         self.is_read.clone().drop_guard()
     }
 
-    /// Ends the job, and waits for that. What was read until then is of its moment.
+    /// Ends the job, and waits for that. Data read until then belong to the job's point in time.
     pub fn end(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.is_read.cancel();
@@ -595,18 +590,18 @@ impl Attended {
         })
     }
 
-    /// Why the job ended before anybody here ended it, if it did. Then reads have failed, or what they gave may be of another moment: [`End::is_sudden`].
+    /// Why the job ended prematurely, if it did. Reads have then failed, or may have returned later data: see [`End::is_sudden`].
     pub fn early(&self) -> Option<&End> {
         self.early.get()
     }
 
-    /// Whether the machine goes on again, if it had paused because of the job.
+    /// If the job had paused the VM, whether the VM was resumed.
     pub fn resumed(&self) -> Option<bool> {
         self.resumed.get().copied()
     }
 }
 
-/// A job as who looks after its connections knows it.
+/// A job with its open connections, as `attend` sees it.
 struct OurJob {
     about: About,
     socket: String,
@@ -614,7 +609,7 @@ struct OurJob {
 }
 
 impl OurJob {
-    /// Why it has ended before anybody here ended it; none: it is there. Who does not answer does not have it.
+    /// Why the job ended prematurely; `None` if it still exists. If the hypervisor does not answer, the job counts as aborted.
     async fn end(&self) -> Option<End> {
         let (hypervisor, machine) = (self.about.config.hypervisor.as_ref(), self.about.machine);
         for _ in 0..ASKS_MAX {
@@ -637,10 +632,10 @@ impl OurJob {
     }
 }
 
-/// Looks after the connections to a job. ◆ They are closed before the job ends, and as soon as its guard says so: QEMU has died when its server was stopped while a
-/// client was connected.
+/// Supervises the connections to a job. ◆ They close before the job ends, and as soon as the guard says so.
+/// QEMU has crashed when its NBD server was stopped with a client connected.
 async fn attend(mut guard: Guard, job: OurJob, attended: Arc<Attended>) {
-    // Also if this panics: nobody waits for ever.
+    // Signal the end even on a panic, so that no waiter hangs.
     let _ended = attended.has_ended.clone().drop_guard();
     loop {
         let early = tokio::select! {

@@ -1,4 +1,4 @@
-//! Whose job a machine has. Pure.
+//! Classifies a VM's job as orphaned, busy or absent. Pure.
 
 use super::hypervisor::Job;
 use super::name;
@@ -6,19 +6,17 @@ use super::name;
 /// Whether a backup may begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
-    /// Nothing is in its way.
     Free,
-    /// A job of ours runs, and nobody looks after it any more: it is to be ended.
+    /// A job of ours has lost its guard and must be ended.
     Leftover,
-    /// Somebody else's job runs, or one of ours that is looked after. It is waited for, and never ended.
+    /// A foreign job, or one of ours with a guard. A backup waits for it and never ends it.
     Busy {
-        /// What it is, such as `an outgoing migration`.
+        /// A description such as `an outgoing migration`.
         by: String,
     },
 }
 
-/// Judges the job that a machine has. `is_guarded`: the guard of this machine's backups lives. Every job of ours has one until it has ended, so the process that
-/// began it need not be known.
+/// Classifies a VM's job. `is_guarded` says whether the VM's guard is alive. Each of our jobs has a guard until it ends, so its worker is irrelevant.
 pub fn standing(job: &Job, is_guarded: bool) -> Standing {
     match job {
         Job::None => Standing::Free,

@@ -1,4 +1,4 @@
-//! What libvirt is told: to begin a backup, and that a bitmap exists. Pure.
+//! Builds libvirt's backup and checkpoint XML. Pure.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use super::name;
 use super::plan::Plan;
 use super::xml::Element;
 
-/// Begins a pull backup of all disks of a plan at one moment. It is always a full one, because libvirt knows nothing of our bitmaps.
+/// A pull backup of all planned disks at one point in time. It is always a full one, because libvirt knows nothing of our bitmaps.
 pub fn backup(plan: &Plan, machine: MachineId, socket: &Path, scratch: &Path, draw: [u8; 8]) -> Element {
     let mut disks = Element::new("disks");
     for disk in &plan.disks {

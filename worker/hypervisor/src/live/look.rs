@@ -1,6 +1,6 @@
-//! What is known of a machine before its backup: its definition, and which records of changes are whole.
+//! Inspects a VM before its backup: its definition, and which bitmaps are intact.
 //!
-//! Nothing of that is kept anywhere: the hypervisor is asked each time, and is the truth.
+//! Nothing is cached. The hypervisor is the source of truth and is queried each time.
 
 use std::collections::BTreeSet;
 
@@ -24,30 +24,29 @@ pub struct Look {
     pub now: Now,
     pub before: Option<Before>,
     pub state: State,
-    /// Its definition as it was read.
     pub definition: Element,
-    /// None: no bitmaps are kept, or QEMU does not tell them.
+    /// `None` if CBT is off, or the query to QEMU failed.
     pub(super) nodes: Option<Nodes>,
 }
 
-/// What the parent point is known by: its manifest, and the definition that was kept with it.
+/// The parent point's manifest, and the definition stored with it.
 #[derive(Debug, Clone, Copy)]
 pub struct Parent<'a> {
     pub manifest: &'a Manifest,
     pub domain: Option<&'a Domain>,
-    /// Of a machine that was off: the record of changes with which it goes on.
+    /// For a point of a stopped VM: the earlier bitmap that it continues.
     pub past: Option<&'a Past>,
-    /// Of a machine that was off: what its image files looked like.
+    /// For a point of a stopped VM: the stamps of its image files.
     pub stamps: &'a str,
 }
 
 impl Parent<'_> {
-    /// The point whose bitmap began the record of changes.
+    /// The point whose bitmap tracks the changes.
     pub fn marked(&self) -> PointId {
         self.past.map_or(self.manifest.point, |past| past.marked)
     }
 
-    /// Disks that can have a record of what changed since this point: they are the same as then.
+    /// The disks that can have tracked changes since this point, because they are still the same disks.
     pub(super) fn recorded<'a>(&self, now: &'a Domain) -> Vec<&'a DomainDisk> {
         let is_known = |target: &str| match self.past {
             Some(past) => past.changed.contains_key(target),
@@ -60,7 +59,7 @@ impl Parent<'_> {
         disks.collect()
     }
 
-    /// What a plan needs of it. `good`: disks whose records are whole.
+    /// The planner's view of the parent. `good` has the disks with intact change tracking.
     pub(super) fn before(&self, good: BTreeSet<String>) -> Before {
         Before {
             point: self.marked(),

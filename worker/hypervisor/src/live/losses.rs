@@ -1,4 +1,4 @@
-//! What restored disks lack although they have all their data: their encryption, and the size of their sectors.
+//! Warns of the properties that restored disks lose: their encryption and their sector size.
 
 use tresor_storage::manifest::Manifest;
 use tresor_storage::vault::VaultReader;
@@ -9,7 +9,7 @@ use super::domain::Domain;
 use crate::backup::attachments;
 use crate::restore::{Existing, Placed, spec_of};
 
-/// Warnings about restored disks, a sentence each. `defines_machine`: the restore also defines their machine, which names the size of their sectors.
+/// Warnings about restored disks. `defines_machine` says that the restore also defines their VM, which preserves the sector size.
 pub async fn losses(
     reader: &VaultReader,
     point: &Manifest,
@@ -34,7 +34,7 @@ pub async fn losses(
             warnings.push(match placed.disk.source_kind.as_str() {
                 "nbd" if defines_machine => format!("disk {name} was encrypted on its host, but {path} is not encrypted"),
                 "nbd" => format!("disk {name} was encrypted on its host, but {path} is not encrypted; a machine opens it only without <encryption>"),
-                // Earlier versions read the image of a machine that was off as it was.
+                // Earlier versions read the image of a stopped VM without decrypting it.
                 _ => format!(
                     "the point has disk {name} as a LUKS container; a machine needs it as a raw image, with its <encryption> element and its secret"
                 ),

@@ -1,22 +1,20 @@
-//! Names that we give to things in a hypervisor, and how they are known again. Pure.
+//! Builds and recognises the names of Tresor's objects in a hypervisor. Pure.
 //!
-//! Nothing without our prefix is ever touched. No name is used twice: QEMU refuses a bitmap whose name exists, and counted names meet old
-//! ones when a machine moves or a folder is lost.
+//! Nothing without our prefix is ever touched. No name is used twice, because QEMU refuses a bitmap whose name exists.
+//! Sequential names would collide when a VM moves or a directory is lost.
 
 use std::path::{Path, PathBuf};
 
 use tresor_vocabulary::ids::{ItemId, MachineId, PointId, hex};
 
-/// What all of our names begin with.
 const PREFIX: &str = "tresor-";
 const SCRATCH: &str = ".scratch";
 /// Longest path of a Unix socket, bytes.
 const SOCKET_MAX: usize = 107;
-/// Shortest name of a job's socket. libvirt's own `monitor.sock` is as long, so ours fits into the folder of every machine that runs.
+/// Minimum length of a job's socket name. It equals libvirt's own `monitor.sock`, so our socket fits in the directory of every running VM.
 const SOCKET_NAME_MIN: usize = "monitor.sock".len();
 
-/// The bitmap that begins with a point, on each of its disks. The lease of the next backup names the parent point, and so the bitmap. Tresor keeps no list of
-/// bitmaps that could be out of date.
+/// The name of the bitmap that starts at a point, on all its disks. The next lease names the parent point, so no list of bitmaps can go stale.
 pub fn bitmap(item: ItemId, point: PointId) -> String {
     format!("{PREFIX}{item}-{point}")
 }
@@ -27,12 +25,12 @@ pub fn parse_bitmap(name: &str) -> Option<(ItemId, PointId)> {
     Some((item.parse().ok()?, point.parse().ok()?))
 }
 
-/// The metadata context in which an export tells what a bitmap says.
+/// The NBD metadata context that exposes a bitmap.
 pub fn context(bitmap: &str) -> String {
     format!("qemu:dirty-bitmap:{bitmap}")
 }
 
-/// The socket of a backup job. `draw` makes it new for each attempt.
+/// The socket name of a backup job. `draw` is random for each attempt.
 pub fn socket_name(draw: [u8; 8]) -> String {
     format!("{PREFIX}{}", hex(&draw))
 }
@@ -43,7 +41,7 @@ pub fn is_ours(socket: &str) -> bool {
     name.is_some_and(|name| name.starts_with(PREFIX))
 }
 
-/// Where a job's socket goes. None: the path would be too long for one.
+/// The path of a job's socket, with the name shortened to fit. `None` if it is still too long.
 pub fn socket_path(folder: &Path, draw: [u8; 8]) -> Option<PathBuf> {
     let name = socket_name(draw);
     let mut lengths = (SOCKET_NAME_MIN..=name.len()).rev();
@@ -56,12 +54,11 @@ pub(crate) fn socket_in(folder: &Path, name: &str) -> Option<PathBuf> {
     (path.as_os_str().len() <= SOCKET_MAX).then_some(path)
 }
 
-/// The scratch file of a disk in a job.
 pub fn scratch_name(machine: MachineId, draw: [u8; 8], target: &str) -> String {
     format!("{PREFIX}{machine}-{}-{target}{SCRATCH}", hex(&draw))
 }
 
-/// Whether a file is a scratch file of ours for a machine, of whichever job.
+/// Whether a file is one of our scratch files for this VM, from any job.
 pub fn is_scratch_of(machine: MachineId, file: &str) -> bool {
     file.starts_with(&format!("{PREFIX}{machine}-")) && file.ends_with(SCRATCH)
 }

@@ -6,10 +6,9 @@ use serde_json::Value;
 
 use super::domain::DomainDisk;
 
-/// How the names of a layer's nodes end, the uppermost first. Without libvirt the name is complete. Newer versions of libvirt give a raw image no format node.
+/// Name suffixes of a layer's nodes, the top one first. Without libvirt there is no suffix. Newer libvirt gives a raw image no format node.
 const ENDINGS: [&str; 4] = ["", "-format", "-slice-sto", "-storage"];
 
-/// A dirty bitmap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bitmap {
     /// QEMU writes it into the image.
@@ -51,7 +50,7 @@ impl Nodes {
         })
     }
 
-    /// All bitmaps: their nodes, their names, and what they are.
+    /// All bitmaps as (node, name, flags).
     pub(super) fn bitmaps(&self) -> impl Iterator<Item = (&str, &str, Bitmap)> {
         self.0.iter().flat_map(|(node, bitmaps)| {
             let bitmaps = bitmaps.iter();
@@ -59,11 +58,11 @@ impl Nodes {
         })
     }
 
-    /// The nodes whose bitmaps of this name together have all changes of a disk, the uppermost first. None: some changes may be in no bitmap.
+    /// The nodes whose bitmaps of this name together cover all changes of a disk, the top one first. `None` if some changes may be untracked.
     ///
-    /// ◆ The uppermost node must have the bitmap. After an external snapshot the image below keeps a bitmap in memory, but the guest's writes pass it by.
+    /// ◆ The top node must have the bitmap. After an external snapshot the backing image keeps an in-memory bitmap, but guest writes bypass it.
     ///
-    /// ◆ At a snapshot, libvirt continues each persistent bitmap in the new image. So the parts below count, too, and none of them may be broken or missing.
+    /// ◆ At a snapshot, libvirt continues each persistent bitmap in the new image. So the lower parts count too, and none may be broken or missing.
     pub(super) fn recording<'a>(&'a self, disk: &'a DomainDisk, name: &str) -> Option<Vec<&'a str>> {
         let layers: Vec<&str> = self.layers(disk).collect();
         let parts: Vec<Option<&Bitmap>> = layers.iter().map(|node| self.0[*node].get(name)).collect();

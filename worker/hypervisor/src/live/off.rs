@@ -1,8 +1,8 @@
-//! A machine that is off: its images are read as files. Nobody has to be held, but who starts the machine meanwhile ends the backup.
+//! Backs up a stopped VM by reading its image files. No freeze is needed, but starting the VM meanwhile fails the backup.
 //!
-//! ◆ The point must have the disks that the guest would see. Where the definition puts something between image and guest that we do not apply, the backup refuses.
+//! ◆ The point must hold the disks as the guest would see them. The backup refuses a definition with a layer that Tresor cannot apply.
 //!
-//! A bitmap in an image records whatever QEMU's tools write. Without one, a disk is unchanged if none of its files was written to since the parent point.
+//! A bitmap in an image records the writes of QEMU's tools. Without one, a disk is unchanged if none of its files was modified since the parent.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,6 @@ use crate::extent::Extent;
 use crate::qemu::{Node, QemuError, QemuExport, contents};
 use crate::source::{self, DATA_FILE, DiskFormat, DiskSource, ENCRYPTED, SourceError, SourceKind, SourceSpec};
 
-/// A disk that is open.
 struct Opened {
     source: Arc<dyn DiskSource>,
     path: PathBuf,
@@ -35,7 +34,6 @@ struct Opened {
     stamp: Option<String>,
 }
 
-/// Opens the disks of a machine that is off.
 pub async fn open(config: &MachineConfig, wanted: Wanted<'_>) -> Result<LiveJob, LiveError> {
     let (hypervisor, machine) = (config.hypervisor.as_ref(), wanted.machine);
     let mut cleanup = Cleanup::default();
@@ -58,7 +56,7 @@ pub async fn open(config: &MachineConfig, wanted: Wanted<'_>) -> Result<LiveJob,
         if left_out(disk).is_some() {
             continue;
         }
-        // ◆ Before its record: a source tells later whether its image was written to since it was opened. So no change can be in neither.
+        // ◆ Open the disk before reading its changes. The source reports any write after the open, so no change escapes both.
         let one = open_disk(hypervisor, disk).await?;
         if let Some(parent) = wanted.parent.filter(|_| now.all.is_none()) {
             let bitmap = name::bitmap(wanted.item, parent.marked());
@@ -173,7 +171,7 @@ async fn open_disk(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<Ope
     })
 }
 
-/// Whether the headers of the images name the chain that QEMU would get: the definition's `<backingStore>` counts more than a header. `named` are its paths.
+/// Whether the image headers name the chain that QEMU would open. The definition's `<backingStore>` overrides them; `named` has its paths.
 fn is_defined_chain(top: &Node, disk: &DomainDisk, named: &[PathBuf]) -> bool {
     let mut below = std::iter::successors(top.backing.as_deref(), |node| node.backing.as_deref());
     let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
@@ -184,15 +182,15 @@ fn is_defined_chain(top: &Node, disk: &DomainDisk, named: &[PathBuf]) -> bool {
     are_same && !(disk.is_chain_closed && below.next().is_some())
 }
 
-/// Whether the uppermost image alone has the whole record of changes since a point.
+/// Whether the top image alone has tracked all changes since a point.
 ///
-/// ◆ libvirt begins a new part of the record with each snapshot, in the new image above. What was written before is in the part of the image below. Only a backup
-/// of the running machine joins them: so here it must be the very image in which the record began.
+/// ◆ At each snapshot, libvirt continues the bitmap in the new overlay, and earlier writes stay in the backing image's bitmap.
+/// Only a live backup merges the parts. So here the top image must be the one in which the bitmap began.
 fn has_whole_record(before: &DomainDisk, now: &DomainDisk) -> bool {
     before.image.is_some() && before.image == now.image
 }
 
-/// What is known of the changes of a disk since the parent point.
+/// A disk's known changes since the parent point.
 async fn record(
     parent: Parent<'_>,
     bitmap: &str,
@@ -219,7 +217,7 @@ async fn record(
         .then_some(Record::Untouched)
 }
 
-/// ◆ The name of the uppermost image does not prove that the record began there. A commit and a new snapshot of the same name leave its first part below.
+/// ◆ The top image's name does not prove that the bitmap began there. A commit and a new snapshot of the same name leave its first part below.
 async fn has_part_below(opened: &Opened, bitmap: &str) -> bool {
     for image in &opened.below {
         if !contents(image)
@@ -232,7 +230,7 @@ async fn has_part_below(opened: &Opened, bitmap: &str) -> bool {
     false
 }
 
-/// QEMU refuses a bitmap that it could not write to its end.
+/// QEMU refuses a bitmap that it did not finish writing.
 async fn read_bitmap(opened: &Opened, bitmap: &str) -> Result<Vec<Extent>, QemuError> {
     let image = Node {
         is_device: opened.source.description().kind == SourceKind::BlockDevice,
@@ -249,7 +247,7 @@ async fn read_bitmap(opened: &Opened, bitmap: &str) -> Result<Vec<Extent>, QemuE
 
 fn spec(disk: &DomainDisk, path: PathBuf) -> Result<SourceSpec, LiveError> {
     let format = match disk.format.as_str() {
-        // As libvirt takes it.
+        // libvirt's default.
         "" => Ok(DiskFormat::Raw),
         name => name.parse(),
     };

@@ -1,10 +1,9 @@
-//! What the point of a machine that was off says of a record of changes. Pure.
+//! The CBT state that the point of a stopped VM stores. Pure.
 //!
-//! Nobody can begin a new record on a machine that is off. So its points go on with the record that began at an earlier point, and keep what had changed on each disk since
-//! then.
+//! No new bitmap can be started on a stopped VM. So its points continue the bitmap of an earlier point, and store each disk's changes since then.
 //!
-//! ◆ The disks now differ from those of the earlier point only where the record says so now. Those of the last point differ from them only where that point says so.
-//! So the disks now differ from those of the last point only where one of both says so. That holds, too, if somebody has put back a copy of an image since.
+//! ◆ The current disks differ from the earlier point only where the bitmap is dirty now. The last point differs from it only in its stored extents.
+//! So the union of both covers every change since the last point. That holds even if an older copy of an image was put back.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,14 +16,13 @@ use crate::extent::{Extent, align, normalise};
 /// An earlier point, and what had changed since then on the disks of a point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Past {
-    /// The point whose bitmap began the record.
+    /// The point at which the bitmap began.
     pub marked: PointId,
-    /// Changes by the disk's target. A disk that is not in it has no record that counts.
+    /// Changes by disk target. A disk without an entry has no valid tracking.
     pub changed: BTreeMap<String, Vec<Extent>>,
 }
 
 impl Past {
-    /// Without changes so far.
     pub fn new(marked: PointId) -> Self {
         Self {
             marked,
@@ -32,12 +30,12 @@ impl Past {
         }
     }
 
-    /// Adds a disk of this size with what was read of it, in whole segments: so it stays short.
+    /// Adds a disk of `size` bytes with the extents that were read. They are rounded to whole segments to keep the list short.
     pub fn add(&mut self, target: &str, changed: &[Extent], size: u64) {
         self.changed.insert(target.to_owned(), align(changed, SEGMENT, size));
     }
 
-    /// Reads what [`Self`] writes as text.
+    /// Parses the `Display` format.
     pub fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let mut past = Self::new(lines.next()?.parse().ok()?);
@@ -53,7 +51,7 @@ impl Past {
     }
 }
 
-/// The point, and then a line for each change: offset, length, target. A disk without changes has one of no bytes.
+/// The point, then one line per change: offset, length, target. Each disk also has a zero-length line, so that unchanged disks appear.
 impl fmt::Display for Past {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.marked)?;

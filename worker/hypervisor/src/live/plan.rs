@@ -1,6 +1,6 @@
-//! How each disk of a machine is read: by its changes, or all of it, and why. Pure.
+//! Chooses an incremental or a full read for each disk of a VM. Pure.
 //!
-//! A lost, broken or doubtful bitmap costs one full read of that disk in the same job. It never fails a backup, and never touches another disk's plan.
+//! A lost, broken or doubtful bitmap costs one full read of that disk in the same job. It never fails a backup or affects another disk's plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,51 +11,43 @@ use super::domain::{Domain, DomainDisk, Medium, is_same_disk};
 use super::name;
 pub use crate::port::guest::Why;
 
-/// What a point has of a machine.
+/// The VM as the parent point recorded it.
 #[derive(Debug, Clone)]
 pub struct Before {
-    /// The point.
     pub point: PointId,
-    /// The machine's definition then; none: the point does not have it, or it cannot be read.
+    /// The VM's definition at that time; `None` if it is missing or unreadable.
     pub domain: Option<Domain>,
     /// Names of the disks that the point has.
     pub disks: BTreeSet<String>,
-    /// Disks whose bitmaps of that point are whole, as the hypervisor says now.
+    /// Disks whose bitmaps of that point the hypervisor now reports as intact.
     pub good: BTreeSet<String>,
 }
 
-/// What is known of a machine now.
+/// The VM's current state.
 #[derive(Debug, Clone)]
 pub struct Now {
-    /// Its item.
     pub item: ItemId,
-    /// Its definition.
     pub domain: Domain,
-    /// Why all of every disk is to be read, where something says so.
+    /// The reason that forces a full read of every disk, if any.
     pub all: Option<Why>,
 }
 
-/// How a disk is read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reading {
-    /// What a bitmap names.
+    /// An incremental read of a bitmap's dirty extents.
     Changes {
-        /// Its name.
+        /// The bitmap's name.
         since: String,
     },
-    /// All of it.
     All {
-        /// Why.
         why: Why,
     },
 }
 
-/// A disk that is backed up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskPlan {
     /// Its target, which is its name in the point.
     pub target: String,
-    /// How it is read.
     pub reading: Reading,
 }
 
@@ -64,13 +56,12 @@ pub struct DiskPlan {
 pub enum LeftOut {
     /// A CD, a floppy disk, or an empty drive.
     Removable,
-    /// The guest cannot change it.
     ReadOnly,
-    /// Other machines write to it, so it has no state of this one.
+    /// Other VMs write to it, so it has no state that belongs to this VM.
     Shared,
-    /// What is written to it is dropped when the machine ends.
+    /// Its writes are discarded when the VM stops.
     Transient,
-    /// The guest speaks to the device itself, so the hypervisor sees no writes.
+    /// The guest accesses the device directly, so the hypervisor sees no writes.
     HostDevice,
 }
 
@@ -86,19 +77,14 @@ impl fmt::Display for LeftOut {
     }
 }
 
-/// How a machine is read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    /// Its disks.
     pub disks: Vec<DiskPlan>,
-    /// Disks that are not backed up, and why.
     pub left_out: Vec<(String, LeftOut)>,
 }
 
-/// What a point says about its disks, a sentence for each reason: of which ones all was read, and which ones are missing. `read`: those that were read, and why all of
-/// each.
-///
-/// A first backup reads all of them as a matter of course, and nobody misses a CD.
+/// Notes for a point, one sentence per reason: which disks were read in full, and which are missing. First backups and CDs get no note.
+/// `read` has each disk that was read, with the reason for a full read.
 pub fn notes(read: &[(String, Option<Why>)], left_out: &[(String, LeftOut)]) -> Vec<String> {
     let full = read.iter().filter_map(|(disk, why)| Some((disk, (*why)?)));
     let full = full.filter(|(_, why)| *why != Why::First);
@@ -124,7 +110,7 @@ fn sentences<'a, W: fmt::Display + Ord>(
     reasons.into_iter().map(sentence).collect()
 }
 
-/// Decides for each disk by itself.
+/// Plans each disk independently.
 pub fn plan(now: &Now, before: Option<&Before>) -> Plan {
     let mut plan = Plan::default();
     for disk in &now.domain.disks {
@@ -159,7 +145,7 @@ fn reading(now: &Now, before: Option<&Before>, disk: &DomainDisk) -> Reading {
     if let Some(why) = now.all {
         return all(why);
     }
-    // The disk may have had another name then, if the item was no machine.
+    // If the item was not a VM then, the disk may have had another name.
     let Some(domain) = &before.domain else {
         return all(Why::ImageUnknown);
     };

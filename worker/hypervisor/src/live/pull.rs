@@ -1,7 +1,7 @@
-//! The orders by which QEMU moves what is below an image into that image. Pure.
+//! The QMP commands that stream backing data into an image. Pure.
 //!
-//! ◆ By itself, QEMU ends the move by taking the name of what is below out of the image. It may have tables in memory then that tell where the data are. If it dies, the image
-//! reads zeros there. So it is told to wait with all data moved, until the tables are in the file.
+//! ◆ By default QEMU ends the job by removing the backing file name, while mapping tables may still be only in memory.
+//! After a crash the image would read zeros there. So auto-finalize is off, and the job waits until the tables are in the file.
 
 use std::borrow::Cow;
 
@@ -9,31 +9,31 @@ use serde_json::{Value, json};
 
 use super::hypervisor::Pulled;
 
-/// An order for QEMU: its name, and its arguments.
+/// A QMP command and its arguments.
 pub(super) type Order = (&'static str, Value);
 
-/// The job that moves data into the image of a disk.
+/// The id of a disk's streaming job.
 fn job(target: &str) -> String {
     format!("tresor-pull-{target}")
 }
 
-/// Begins. `node` is that of the image.
+/// Starts streaming into the image at `node`.
 pub(super) fn begin(target: &str, node: &str) -> Order {
     let order = json!({ "job-id": job(target), "device": node, "auto-finalize": false });
     ("block-stream", order)
 }
 
-/// Has a job that waits take the name of what is below out of the image.
+/// Finalizes a pending job, which removes the image's backing file name.
 pub(super) fn finish(target: &str) -> Order {
     ("job-finalize", json!({ "id": job(target) }))
 }
 
-/// Ends the job. What was moved stays in the image, and so does the name.
+/// Cancels the job. The streamed data and the backing file name stay in the image.
 pub(super) fn leave(target: &str) -> Order {
     ("block-job-cancel", json!({ "device": job(target) }))
 }
 
-/// How far it is, by the answer to `query-block-jobs`. None: there is no such job.
+/// The job's progress in the reply to `query-block-jobs`; `None` if there is no such job.
 pub(super) fn progress(jobs: &[Value], target: &str) -> Option<Pulled> {
     let id = job(target);
     let found = jobs.iter().find(|found| found["device"] == id)?;
@@ -43,7 +43,7 @@ pub(super) fn progress(jobs: &[Value], target: &str) -> Option<Pulled> {
     }
 }
 
-/// The file of an image, by the name that QEMU has for it. That is a description where the image has not been told itself what is below it.
+/// The file path in QEMU's name for an image. That name is a `json:` description if the backing file does not come from the image's header.
 pub(super) fn file(name: &str) -> Cow<'_, str> {
     let described = name.strip_prefix("json:");
     let described: Option<Value> = described.and_then(|text| serde_json::from_str(text).ok());

@@ -1,7 +1,7 @@
-//! When a backup is not begun, or ended early, so that the guest never suffers from it. Pure.
+//! Decides when to refuse or abort a backup to protect the guest. Pure.
 //!
-//! While libvirt's job runs, QEMU copies what the guest overwrites into scratch files before the write goes on. If a scratch file cannot grow, the guest's write
-//! fails, and the machine is paused. So the job ends before that can happen: a failed backup is tried again, and a paused machine is an outage.
+//! During libvirt's job, QEMU copies old data to scratch files before each guest write. If a scratch file cannot grow, the write fails and
+//! the VM pauses. So the job ends before that: a failed backup is retried, but a paused VM is an outage.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -11,39 +11,35 @@ use serde::{Deserialize, Serialize};
 
 use super::hypervisor::{Pause, State};
 
-/// While a job runs, this part of what was required before has to stay free.
+/// During a job, the initially required space divided by this must stay free.
 const KEPT_PART: u64 = 4;
-/// Bytes that stay free at least: a guest writes some hundred megabytes a second, and until the job has ended some seconds pass.
+/// Minimum free bytes. A guest writes a few hundred megabytes per second, and ending the job takes a few seconds.
 const KEPT_MIN: u64 = 1 << 30;
-/// How long the scratch space may take to say how much is free. The guest's writes wait for the same storage.
+/// Maximum age of the free space measurement. The guest's writes wait for the same storage.
 const SILENT_MAX: Duration = Duration::from_secs(10);
 
-/// Too little room for scratch files.
+/// Too little free space for scratch files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{} has {free} bytes free, but the backup needs {need} for what the machine writes meanwhile",
     folder.display()
 )]
 pub struct TooLittleRoom {
-    /// Where scratch files go.
     pub folder: PathBuf,
-    /// What is free there.
     pub free: u64,
-    /// What has to be.
     pub need: u64,
 }
 
-/// What a running job is held to.
+/// The limits of a running job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// Bytes that stay free beside the scratch files.
+    /// Bytes of scratch space that must stay free.
     pub free_min: u64,
-    /// How long the job may run.
     pub job_max: Duration,
 }
 
-/// Checks the room before a job; answers what holds while it runs. Scratch files grow with what the guest overwrites, at most to the size of the disks. So of small disks
-/// no more is asked than what they can need. With no percent at all nothing is asked, and nothing stays free.
+/// Checks the scratch space before a job, and returns the job's limits. Scratch files never outgrow their disks, so small disks have a lower minimum.
+/// A `percent` of 0 turns off both the check and the reserve.
 pub fn check_before(
     folder: &Path,
     free: u64,
@@ -67,41 +63,38 @@ pub fn check_before(
     })
 }
 
-/// What is seen of a running job, every second.
+/// A sample of a running job, taken every second.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Look {
-    /// Bytes free beside the scratch files, as said last.
+    /// Free scratch space in bytes, as last measured.
     pub free: u64,
-    /// How long ago that was said.
+    /// Age of that measurement.
     pub silent: Duration,
-    /// How long the job runs.
+    /// The job's run time so far.
     pub running: Duration,
-    /// The machine's state.
     pub state: State,
 }
 
-/// Why a job is ended before it is read to its end.
+/// Why a job ends before its disks are fully read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
-    /// The scratch files have nearly used up their room.
+    /// The scratch space is nearly full.
     ScratchShort {
-        /// Bytes that are left.
         free: u64,
     },
     /// The storage of the scratch files does not answer.
     ScratchSilent,
     /// The machine has paused because a write failed.
     Paused,
-    /// It runs for longer than it may.
     TooLong,
-    /// The machine has ended, and its job with it.
+    /// The VM stopped, which ended its job.
     Off,
-    /// Somebody has ended the job, perhaps to move the machine.
+    /// Another program aborted the job, perhaps to migrate the VM.
     Aborted,
 }
 
 impl End {
-    /// The words of all of them.
+    /// All metric labels.
     pub const WORDS: [&str; 6] = [
         "scratch_short",
         "scratch_silent",
@@ -111,13 +104,13 @@ impl End {
         "aborted",
     ];
 
-    /// Whether the job was gone before anybody here knew. ◆ QEMU goes on showing a disk for a moment after its job has ended, and then as the disk is now. In all other
-    /// cases the connections are closed before the job ends, so whatever was read is of its moment.
+    /// Whether the job ended without notice. ◆ QEMU keeps exporting a disk briefly after its job ends, but then with its current content.
+    /// In all other cases the connections close first, so all data read belong to the job's point in time.
     pub fn is_sudden(&self) -> bool {
         matches!(self, Self::Off | Self::Aborted)
     }
 
-    /// Its word in metrics.
+    /// The metric label.
     pub fn word(&self) -> &'static str {
         let [short, silent, paused, long, off, aborted] = Self::WORDS;
         match self {
@@ -144,7 +137,7 @@ impl fmt::Display for End {
     }
 }
 
-/// Whether a running job has to end now. What hurts the guest most comes first.
+/// Whether a running job must end now. The checks are ordered by harm to the guest.
 pub fn watch(look: &Look, bounds: &Bounds) -> Option<End> {
     match &look.state {
         State::Paused(Pause::IoError) => return Some(End::Paused),
@@ -160,10 +153,10 @@ pub fn watch(look: &Look, bounds: &Bounds) -> Option<End> {
     (look.running > bounds.job_max).then_some(End::TooLong)
 }
 
-/// Whether a machine is to be resumed after its job has ended.
+/// Whether to resume a VM after its job has ended.
 ///
-/// ◆ Only after: while the scratch file is in use, the same write fails again at once. And only a machine that paused by itself since the job began: whoever paused
-/// one for another reason has that reason still.
+/// ◆ Resume only afterwards, because the same write fails again while the scratch file is in use.
+/// Resume only a VM that paused by itself during the job, because any other pause is intentional.
 pub fn resumes(at_begin: &State, now: &State) -> bool {
     *now == State::Paused(Pause::IoError) && !matches!(at_begin, State::Paused(_))
 }

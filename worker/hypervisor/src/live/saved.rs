@@ -1,6 +1,6 @@
 //! Keeps restores away from the disks of saved machines.
 //!
-//! ◆ A saved machine is off, and no process holds its images. But it resumes with the caches of its file systems, which would corrupt a restored disk.
+//! ◆ A saved VM is off, and no process holds its images. But it resumes with its file system caches, which would corrupt a restored disk.
 
 use std::path::{Path, PathBuf};
 
@@ -13,10 +13,7 @@ use super::xml::Element;
 use super::{LiveError, traces};
 use crate::restore::Placed;
 
-/// Refuses targets that a saved machine uses. Where libvirt does not answer, the restore goes on: the host may be in the very trouble that it mends.
-///
-/// # Errors
-/// [`LiveError::Saved`].
+/// Fails with [`LiveError::Saved`] if a saved VM uses a target. If libvirt does not answer, the restore continues: it may be repairing this host.
 pub async fn refuse_their_disks(hypervisor: &dyn Hypervisor, disks: &[Placed<'_>]) -> Result<(), LiveError> {
     let targets: Vec<PathBuf> = disks
         .iter()

@@ -21,13 +21,12 @@ use crate::source::{
     DiskFormat, DiskSource, SourceDescription, SourceError, SourceKind, Steadiness, buffer, check_range,
 };
 
-/// The longest that a request may take: the guest uses the same disk.
+/// NBD request timeout. The guest competes for the same disk.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a QEMU may take to say goodbye. Then the connections are cut, because the guard does not wait for long either.
+/// Timeout of a clean NBD disconnect. Then the connections are cut, because the guard does not wait long either.
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
 const _: () = assert!(GOODBYE_MAX.as_millis() < HANG_UP_MAX.as_millis());
 
-/// A disk in a backup job.
 #[derive(Debug)]
 pub struct LiveSource {
     client: NbdClient,
@@ -44,7 +43,7 @@ impl LiveSource {
         };
         let description = SourceDescription {
             kind: SourceKind::Nbd,
-            // Whatever the image is: the export shows what the guest sees.
+            // The export shows what the guest sees, whatever the image's format.
             format: DiskFormat::Raw,
             path: PathBuf::from(image),
             looks_like: None,
@@ -57,13 +56,13 @@ impl LiveSource {
 
     /// Closes all connections, and waits until the server has done so, too.
     ///
-    /// ◆ The job must not end before: QEMU has died when its NBD server was stopped while a client was connected.
+    /// ◆ The job must not end earlier. QEMU has crashed when its NBD server was stopped with a client connected.
     pub async fn hang_up(&self) {
         self.client.disconnect_within(GOODBYE_MAX).await;
     }
 }
 
-/// Reads all that a bitmap names, from an export of its own.
+/// Reads a bitmap's dirty extents from its own export.
 pub async fn read_bitmap(socket: &Path, export: &str, bitmap: &str) -> Result<Vec<Extent>, NbdError> {
     let context = name::context(bitmap);
     let options = NbdOptions {
@@ -78,16 +77,16 @@ pub async fn read_bitmap(socket: &Path, export: &str, bitmap: &str) -> Result<Ve
     marked
 }
 
-/// What is to be read of a disk against the parent point.
+/// The ranges that an incremental backup must read.
 #[derive(Debug)]
 pub struct Changed {
-    /// What the record names, and what is not believed of the rest.
+    /// The dirty extents, plus the clean ranges that are not trusted.
     pub extents: Vec<Extent>,
     /// The segments in which the parent point has data, in order.
     pub parents: Vec<u64>,
 }
 
-/// Adds to a record of changes what is not believed of it. None: the parent's recipe cannot be read.
+/// Extends the recorded changes by the untrusted clean ranges. `None` if the parent's recipe cannot be read.
 pub async fn changes(
     recorded: &[Extent],
     disk: &dyn DiskSource,
@@ -164,7 +163,7 @@ impl DiskSource for LiveSource {
         read.map_err(|error| failed(&self.description, error))
     }
 
-    /// The export has the disk of one moment for as long as the job lives. That it still does after the last read is for the job to say, and not for a disk of it.
+    /// The export is a point-in-time view while the job lives. The job, not the disk, checks that after the last read.
     async fn finish(&self) -> Result<Steadiness, SourceError> {
         Ok(Steadiness::Steady)
     }

@@ -17,19 +17,18 @@ use crate::blocking::blocking;
 use crate::qemu::{self, Contents};
 use crate::source::{self, DiskFormat, SourceError};
 
-/// Backing images that are followed.
+/// Maximum depth to which a backing chain is followed.
 const CHAIN_MAX: usize = 64;
 /// File systems that only one host can mount, by their numbers in statfs(2): ext2 to ext4, XFS, Btrfs, ZFS, tmpfs and overlayfs.
 const LOCAL: [u32; 6] = [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1, 0x0102_1994, 0x794c_7630];
 
-/// Which of our bitmaps go.
+/// Selects the bitmaps to remove.
 #[derive(Debug, Clone, Copy)]
 pub enum Which<'a> {
-    /// All.
     All,
     /// Those of an item, except that of one point.
     ///
-    /// ◆ That is the point which the lease names. Where nobody knows whether a commit counts, both bitmaps stay until the next lease says it.
+    /// ◆ The kept point is the one that the lease names. If a commit's outcome is unknown, both bitmaps stay until the next lease settles it.
     OfItem(ItemId, Option<PointId>),
     /// Those of these points of an item.
     OfPoints(ItemId, &'a [PointId]),
@@ -45,10 +44,9 @@ impl Which<'_> {
     }
 }
 
-/// What a cleanup has done.
+/// The result of a cleanup.
 #[derive(Debug, Default, Serialize)]
 pub struct Cleanup {
-    /// What is gone.
     pub removed: Vec<String>,
     /// What may be left, and why.
     pub failed: Vec<String>,
@@ -89,7 +87,7 @@ impl Cleanup {
                 self.image(&file(hypervisor, disk).await?, which).await;
             }
         } else if bitmaps == Bitmaps::Off && hypervisor.qmp().is_none() {
-            // Only QEMU knows which disk has which bitmap, and it may not be asked.
+            // Only QEMU knows which disk has which bitmap, and with CBT off it must not be queried.
             let names = in_images(&domain).await.into_iter().chain(checkpoints);
             let names: BTreeSet<String> = names.filter(|name| which.has(name)).collect();
             for name in names {
@@ -175,7 +173,7 @@ impl Cleanup {
         }
     }
 
-    /// What our libvirt hook does before a machine starts and after it has stopped. It removes the bitmaps that would make QEMU refuse a revert or a resize.
+    /// Removes the bitmaps that would make QEMU refuse a revert or resize. Our libvirt hook calls this before a VM starts and after it stops.
     ///
     /// It must not ask libvirt, which waits for the hook.
     pub async fn obstacles(&mut self, domain: &Domain) {
@@ -187,8 +185,8 @@ impl Cleanup {
         }
     }
 
-    /// ◆ QEMU marks the bitmaps of an open image as in use, and a crash leaves that mark. Its locks tell both apart only within one host. On shared storage
-    /// the machine may run elsewhere, as it does during a migration, and a write would corrupt its image.
+    /// ◆ QEMU flags the bitmaps of an open image as in use, and a crash leaves that flag. Its locks tell the two apart only within one host.
+    /// On shared storage the VM may run elsewhere, as during a migration, and a write would corrupt its image.
     async fn bitmaps_of(&mut self, image: &Path, contents: &Contents, which: Which<'_>) {
         let is_local = is_local(image);
         let chosen: Vec<&String> = contents.bitmaps.iter().filter(|name| which.has(name)).collect();
@@ -204,7 +202,7 @@ impl Cleanup {
         }
     }
 
-    /// Logs what is left. The next backup tries again.
+    /// Logs the failures. The next backup tries again.
     pub(super) fn log(self, machine: MachineId) {
         for why in self.failed {
             tracing::warn!(%machine, why, "could not remove a bitmap that no backup needs; `tresor worker clean` removes it");
@@ -224,7 +222,7 @@ pub(super) async fn tidy(hypervisor: &dyn Hypervisor, bitmaps: Bitmaps, machine:
     cleanup.log(machine);
 }
 
-/// The bitmaps that the uppermost images of a machine had when they were closed last. Often only QEMU may read an image; then none is found.
+/// The bitmaps in a VM's top images as of their last close. An image that only QEMU may read, which is common, yields none.
 pub(super) async fn in_images(domain: &Domain) -> Vec<String> {
     let mut found = Vec::new();
     for image in qcow2_files(domain) {
@@ -247,7 +245,7 @@ fn qcow2_files(domain: &Domain) -> Vec<PathBuf> {
     images.filter(|image| image.is_absolute()).collect()
 }
 
-/// Where the image of a disk is, as a file or device of this host; else what names it.
+/// The local path of a disk's image, or its name if it is remote.
 pub(super) async fn file(hypervisor: &dyn Hypervisor, disk: &DomainDisk) -> Result<PathBuf, HypervisorError> {
     resolve(hypervisor, disk.image.as_deref().unwrap_or_default()).await
 }

@@ -1,8 +1,8 @@
-//! A dirty bitmap can lie: what is done so that this costs reading, and never data. Pure.
+//! Safeguards against a wrong dirty bitmap, so that it costs extra reads but never data. Pure.
 //!
-//! The known case: a disk is shrunk and grown again between two backups. Its bitmap then says "clean" where the data is gone. So clean ranges get a second look
-//! at every backup ([`Suspicion`]). Another case is a second writer on shared storage. So every backup compares [`samples`], and every n-th one reads
-//! everything and compares ([`lies`]).
+//! A disk may be shrunk and regrown between two backups. Its bitmap then says "clean" where the data is gone. So every backup rechecks clean
+//! ranges ([`Suspicion`]). A second writer on shared storage also escapes the bitmap. So every backup compares [`samples`], and every
+//! n-th one reads and compares everything ([`lies`]).
 
 use std::ops::Range;
 
@@ -10,18 +10,16 @@ use tresor_storage::bounds::{GRAIN, SEGMENT};
 
 use crate::extent::{self, Extent};
 
-/// The share of a disk's unchanged segments that a backup compares, in percent, and their largest number. If a record misses 3 % of a large disk, that shows in
-/// six of seven backups.
+/// The percentage and the maximum number of unchanged segments to compare. Six of seven backups detect a bitmap that misses 3 % of a large disk.
 const SAMPLES_PERCENT: usize = 3;
 const SAMPLES_MAX: usize = 64;
 
-/// Gathers what is to be read of a disk although its bitmap says that nothing has changed there. Windows of the disk are added in order.
+/// Collects the ranges to read although the bitmap marks them clean. Windows of the disk must be added in order.
 ///
 /// ◆ Two kinds of segments are read again:
-/// 1. Segments that have only zeros now, while the parent point has data there. No honest bitmap is silent about that.
-/// 2. The last segment with clean data, and all segments with data behind it. Whoever shrinks and grows a disk leaves only zeros, and what was written since,
-///    from the smallest size up to the end. So everything that can be lost without a full segment of zeros lies here, also the rest of a cluster in which the
-///    smallest size was.
+/// 1. Segments that are all zeros now, while the parent point has data there. A correct bitmap would mark them dirty.
+/// 2. The last segment with clean data, and all later segments with data. Past its smallest size, a regrown disk has only zeros and new writes.
+///    So any loss short of a full zero segment lies here, including the rest of the cluster at the smallest size.
 #[derive(Debug, Default)]
 pub struct Suspicion {
     found: Vec<Extent>,
@@ -30,8 +28,8 @@ pub struct Suspicion {
 }
 
 impl Suspicion {
-    /// Looks at a window that begins and ends with segments, or ends with the disk. `allocated` and `changed` are sets; `parents` are the segments in the window
-    /// in which the parent point has data, in order.
+    /// Adds a window that is aligned to segments or ends with the disk. `allocated` and `changed` are sets.
+    /// `parents` are the window's segments in which the parent point has data, in order.
     pub fn add(&mut self, window: Extent, allocated: &[Extent], changed: &[Extent], parents: &[u64]) {
         let (allocated, changed) = (within(allocated, window), within(changed, window));
         for segment in parents {
@@ -54,7 +52,7 @@ impl Suspicion {
             .extend(within(&with_data, Extent::between(from, window.end())));
     }
 
-    /// What is to be read beside the changes, as a set.
+    /// The extents to read in addition to the changes, as a set.
     pub fn finish(self) -> Vec<Extent> {
         extent::normalise([self.found, self.tail].concat())
     }
@@ -64,7 +62,7 @@ fn within(set: &[Extent], window: Extent) -> Vec<Extent> {
     extent::intersect(set, &extent::normalise(vec![window]))
 }
 
-/// Whether a set has something of an extent.
+/// Whether a set overlaps an extent.
 fn touches(set: &[Extent], of: Extent) -> bool {
     let first = set.partition_point(|extent| extent.end() <= of.offset);
     set.get(first).is_some_and(|extent| extent.offset < of.end())
@@ -72,8 +70,8 @@ fn touches(set: &[Extent], of: Extent) -> bool {
 
 /// The last complete segment in which the parent point has data, and which counts as unchanged.
 ///
-/// ◆ QEMU remembers where a raw file has data, and does not forget that when the file is shrunk. [`Suspicion`] then sees no zeros. But a shrunk disk has lost its
-/// end. So every backup compares this segment, and reads the parent's later ones whole.
+/// ◆ QEMU caches where a raw file has data, and keeps that cache when the file shrinks. [`Suspicion`] then sees no zeros.
+/// But a shrunk disk has lost its end. So every backup compares this segment, and reads the parent's later ones in full.
 pub fn last_clean(parents: &[u64], changed: &[Extent], size: u64) -> Option<u64> {
     parents
         .iter()
@@ -85,7 +83,7 @@ fn is_clean(segment: u64, changed: &[Extent], size: u64) -> bool {
     segment < size / SEGMENT && !touches(changed, Extent::new(segment * SEGMENT, SEGMENT))
 }
 
-/// Chooses segments to compare with the parent point, spread evenly over those that have data and count as unchanged. `size` is the smaller of both disks' sizes.
+/// Chooses segments to compare with the parent point, spread evenly over the unchanged ones with data. `size` is the smaller of both disk sizes.
 /// `draw` is random, so that each backup looks elsewhere.
 pub fn samples(parents: &[u64], changed: &[Extent], size: u64, draw: u64) -> Vec<u64> {
     let clean: Vec<u64> = parents
@@ -100,10 +98,10 @@ pub fn samples(parents: &[u64], changed: &[Extent], size: u64, draw: u64) -> Vec
         .collect()
 }
 
-/// Where a bitmap was wrong: ranges in which a disk that was read in full differs from the parent point, and of which the bitmap names nothing. Sizes are those of
-/// the disk then and now. From the old end's segment on nobody relies on a bitmap, so nothing there is a lie.
+/// The ranges that a bitmap missed: a full read found them different from the parent point, but they are entirely clean.
+/// `sizes` are the disk's old and new size. After a resize no bitmap is relied on from the smaller size's last segment on, so that part is ignored.
 ///
-/// What differs is known by chunks. One changed byte changes its chunk, and may move the next ones in its segment. So a stretch is no lie if the bitmap names any of it.
+/// Differences are known per chunk. One changed byte changes its chunk and may shift later ones in its segment. So a partly dirty range passes.
 pub fn lies(differing: &[Extent], changed: &[Extent], sizes: (u64, u64)) -> Vec<Extent> {
     let (before, now) = sizes;
     let end = match before == now {
@@ -118,9 +116,8 @@ pub fn lies(differing: &[Extent], changed: &[Extent], sizes: (u64, u64)) -> Vec<
     extent::normalise(in_segments.filter(|range| !touches(&named, *range)).collect())
 }
 
-/// Windows in which a disk is looked at, in order: a question about allocation covers a GiB.
+/// Splits a disk into windows of 1 GiB, one for each allocation query.
 pub fn windows(size: u64) -> impl Iterator<Item = (Extent, Range<u64>)> {
-    /// Segments of a window.
     const WINDOW: u64 = 256;
     let segments = size.div_ceil(SEGMENT);
     (0..segments).step_by(WINDOW as usize).map(move |first| {

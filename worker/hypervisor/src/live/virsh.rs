@@ -1,6 +1,6 @@
-//! libvirt, asked by its own program `virsh`: it is on every host with libvirt, and a person can repeat each step by hand.
+//! Drives libvirt through `virsh`, which every libvirt host has. An operator can repeat each step by hand.
 //!
-//! `virsh` tells errors as text only, and texts change. So no decision reads one: where it matters what went wrong, libvirt is asked again.
+//! `virsh` reports errors only as text, which may change. So no decision parses an error; where the cause matters, libvirt is queried again.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,16 +19,15 @@ use super::{bitmaps, pull};
 use crate::qemu::tool;
 use crate::qemu::{PrivateFolder, QemuError};
 
-/// What calls do, for messages.
 const READING: &str = "read the machine's definition";
 const LOOKING: &str = "ask for the machine's job";
 
-/// How long calls may take. libvirt itself waits 30 seconds for a machine that another call holds, and then says so.
+/// Call timeouts. libvirt itself waits 30 seconds for a VM that another call has locked, and then reports an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Of a look or a change.
+    /// For a query or a change.
     pub call: Duration,
-    /// Of a thaw, each time that it is tried, and of a question to the guest agent.
+    /// For each thaw attempt, and each query to the guest agent.
     pub agent: Duration,
 }
 
@@ -50,7 +49,7 @@ pub struct Virsh {
 }
 
 impl Virsh {
-    /// By the URI of its connection, such as `qemu:///system`.
+    /// `uri` is a libvirt connection URI, such as `qemu:///system`.
     pub fn new(uri: impl Into<String>) -> Self {
         Self {
             program: "virsh",
@@ -73,7 +72,7 @@ impl Virsh {
         }
     }
 
-    /// Asks something about a machine. If that fails, whether the machine is here at all is asked, too.
+    /// Runs a query on a VM. After a refusal, checks whether the VM still exists.
     async fn look(
         &self,
         doing: &'static str,
@@ -111,7 +110,6 @@ impl Virsh {
         })
     }
 
-    /// Asks for a list of names.
     async fn names(
         &self,
         doing: &'static str,
@@ -130,7 +128,7 @@ impl Virsh {
         Ok(text.lines().filter_map(|line| line.trim().parse().ok()).collect())
     }
 
-    /// Gives QEMU itself an order, where libvirt has none like it. libvirt notes in its log that somebody did so.
+    /// Sends a QMP command where libvirt has no equivalent. libvirt notes that in its log.
     async fn order(
         &self,
         doing: &'static str,
@@ -153,7 +151,7 @@ impl Virsh {
         }
     }
 
-    /// What QEMU calls an image of a machine.
+    /// The name of QEMU's block node for an image.
     async fn node(&self, doing: &'static str, machine: MachineId, image: &str) -> Result<String, HypervisorError> {
         // The guest's own node may be a filter above it, as with `copy_on_read`.
         let domain = Domain::of(&self.domain(machine).await?);
@@ -171,7 +169,7 @@ impl Virsh {
     async fn operation(&self, machine: MachineId) -> Result<Option<String>, HypervisorError> {
         match self.look(LOOKING, machine, "domjobinfo", &[]).await {
             Ok(text) => Ok(operation(&text)),
-            // libvirt tells of jobs only while a machine runs.
+            // libvirt reports jobs only while a VM runs.
             Err(error @ HypervisorError::Refused { .. }) => match self.state(machine).await {
                 Ok(State::Off) => Ok(None),
                 _ => Err(error),
@@ -181,7 +179,7 @@ impl Virsh {
     }
 }
 
-/// Files with orders: `virsh` takes them by path.
+/// A private directory for request XML, which `virsh` reads from files.
 struct Orders(PrivateFolder);
 
 impl Orders {
@@ -237,7 +235,7 @@ impl Hypervisor for Virsh {
             Err(HypervisorError::Refused { .. }) => {}
             all => return Ok(sizes(&all?)),
         }
-        // One disk fails the whole question: a vhost-user disk, or a CD whose image is missing.
+        // One disk can fail the whole query: a vhost-user disk, or a CD whose image is missing.
         let domain = Domain::of(&self.domain(machine).await?);
         let domain = domain.map_err(|source| HypervisorError::Unreadable { doing, source })?;
         let mut found = BTreeMap::new();
@@ -275,7 +273,7 @@ impl Hypervisor for Virsh {
                     let socket = socket.map(str::to_owned);
                     Ok(Job::Backup { socket })
                 }
-                // ◆ It has ended since, or libvirt does not answer now. A job of ours must not be taken for another's.
+                // ◆ The job has ended meanwhile, or libvirt does not answer. Our own job must never be mistaken for a foreign one.
                 Err(error) => match self.operation(machine).await? {
                     None => Ok(Job::None),
                     Some(_) => Err(error),
@@ -304,7 +302,7 @@ impl Hypervisor for Virsh {
         self.act("pause the machine", machine, "suspend").await
     }
 
-    /// A frozen agent refuses the first question. The second one taints the machine, so it is asked only then.
+    /// A frozen agent refuses `guestinfo`. The status command taints the VM, so it is sent only after that failure.
     async fn guest(&self, machine: MachineId) -> Guest {
         let (doing, uuid) = ("ask the guest agent", machine.to_string());
         let system = self.run(doing, &["guestinfo", &uuid, "--os"], self.limits.agent).await;
@@ -360,7 +358,7 @@ impl Hypervisor for Virsh {
             .map(drop)
     }
 
-    /// libvirt removes bitmaps only with a checkpoint. So it gets one for this moment.
+    /// libvirt removes bitmaps only with a checkpoint, so this defines a temporary one.
     async fn remove_bitmap(&self, machine: MachineId, target: &str, bitmap: &str) -> Result<(), HypervisorError> {
         let (doing, uuid) = ("remove a bitmap", machine.to_string());
         let orders = Orders::new()?;
@@ -409,7 +407,7 @@ impl Hypervisor for Virsh {
         Ok(text.lines().any(|line| line.trim().ends_with(": no space")))
     }
 
-    /// QEMU does it when a machine stops. One call does both, so that the guest goes on also if this process is killed meanwhile.
+    /// QEMU flushes when a VM is paused. One `virsh` call pauses and resumes, so the guest continues even if this process is killed.
     async fn flush(&self, machine: MachineId) -> Result<(), HypervisorError> {
         let both = format!("suspend {machine}; resume {machine}");
         let words = [both.as_str()];
@@ -425,7 +423,7 @@ impl Hypervisor for Virsh {
 
     async fn pulled(&self, machine: MachineId, image: &str) -> Result<Option<Pulled>, HypervisorError> {
         let doing = "ask how far an image is";
-        // libvirt's own job lets go by itself.
+        // A job that libvirt started detaches the backing file by itself.
         let text = self.look(doing, machine, "blockjob", &[image, "--raw"]).await?;
         if let Some(done) = pulled(&text) {
             return Ok(Some(Pulled::Bytes(done)));
@@ -435,7 +433,7 @@ impl Hypervisor for Virsh {
         Ok(jobs.as_array().and_then(|jobs| pull::progress(jobs, &node)))
     }
 
-    /// libvirt's own job does it. That finds nothing to move any more, and takes what was below out of the machine's definition, too.
+    /// Hands over to libvirt's own `blockpull`. That finds nothing left to stream, and also removes the backing store from the definition.
     async fn let_go(&self, machine: MachineId, image: &str) -> Result<(), HypervisorError> {
         let doing = "let go what is below an image";
         let node = self.node(doing, machine, image).await?;
@@ -459,7 +457,7 @@ fn state(text: &str) -> State {
     }
 }
 
-/// Reads a table of targets, capacities, and what else there is. An empty drive has none.
+/// Parses targets and capacities from the `domblkinfo` table. An empty drive has no capacity.
 fn sizes(text: &str) -> BTreeMap<String, u64> {
     let row = |line: &str| {
         let mut words = line.split_whitespace();
@@ -483,7 +481,7 @@ fn operation(text: &str) -> Option<String> {
     }
 }
 
-/// Reads how many bytes a job has moved: ` cur=5`, in a line of its own. None: there is no job.
+/// Parses a block job's progress in bytes from a line such as ` cur=5`. `None` if there is no job.
 fn pulled(text: &str) -> Option<u64> {
     let mut lines = text.lines().filter_map(|line| line.trim().split_once('='));
     let (_, done) = lines.find(|(name, _)| *name == "cur")?;

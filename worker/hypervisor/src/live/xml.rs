@@ -1,7 +1,7 @@
 //! The XML that libvirt writes and reads, as a tree of elements. Pure.
 //!
-//! Definitions are read, changed in a few places, and written again. So everything in them is kept but comments, processing instructions and white space
-//! between elements. A definition comes from the host's hypervisor, but a vault may hand one back: its length and its depth are bounded.
+//! Definitions are read, edited and written back. So the tree keeps everything except comments, processing instructions and white space
+//! between elements. A definition may also come from a vault, so its length and depth are bounded.
 
 use std::fmt;
 
@@ -10,16 +10,14 @@ use quick_xml::XmlVersion;
 use quick_xml::escape::{partial_escape, resolve_xml_entity};
 use quick_xml::events::{BytesStart, Event};
 
-/// Longest text that is read: `virsh` itself takes 10 MB.
+/// Input size limit. `virsh` itself accepts 10 MB.
 const LENGTH_MAX: usize = 10 << 20;
-/// Elements inside one another: the deepest definitions, with long chains of images, have some two hundred.
+/// Nesting limit. The deepest definitions, with long backing chains, have about two hundred levels.
 const DEPTH_MAX: usize = 512;
 
-/// A text that is not the XML it should be.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the XML cannot be read: {why}")]
 pub struct XmlError {
-    /// What is wrong.
     pub why: String,
 }
 
@@ -27,28 +25,23 @@ fn wrong(why: impl Into<String>) -> XmlError {
     XmlError { why: why.into() }
 }
 
-/// What an element has in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Node {
-    /// Another element.
     Element(Element),
     /// Text, without escapes.
     Text(String),
 }
 
-/// An element with all that is in it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Element {
-    /// Its name, with its prefix.
+    /// The name, including its namespace prefix.
     pub name: String,
     /// Its attributes in order, without escapes.
     pub attributes: Vec<(String, String)>,
-    /// What is in it, in order.
     pub nodes: Vec<Node>,
 }
 
 impl Element {
-    /// An empty one.
     pub fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -56,28 +49,27 @@ impl Element {
         }
     }
 
-    /// With an attribute; one of that name is replaced.
+    /// Sets an attribute, replacing one of the same name.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl Into<String>) -> Self {
         self.set(name, value);
         self
     }
 
-    /// With one more element in it.
+    /// Appends a child element.
     #[must_use]
     pub fn holding(mut self, child: Self) -> Self {
         self.nodes.push(Node::Element(child));
         self
     }
 
-    /// With a text in it, and nothing else.
+    /// Replaces the content with a text.
     #[must_use]
     pub fn saying(mut self, text: impl Into<String>) -> Self {
         self.nodes = vec![Node::Text(text.into())];
         self
     }
 
-    /// Sets an attribute.
     pub fn set(&mut self, name: &str, value: impl Into<String>) {
         let value = value.into();
         match self.attributes.iter_mut().find(|(known, _)| known == name) {
@@ -86,13 +78,11 @@ impl Element {
         }
     }
 
-    /// The value of an attribute.
     pub fn attribute(&self, name: &str) -> Option<&str> {
         let found = self.attributes.iter().find(|(known, _)| known == name);
         found.map(|(_, value)| value.as_str())
     }
 
-    /// The elements in it.
     pub fn elements(&self) -> impl Iterator<Item = &Self> {
         self.nodes.iter().filter_map(|node| match node {
             Node::Element(element) => Some(element),
@@ -100,17 +90,14 @@ impl Element {
         })
     }
 
-    /// The elements of that name in it.
     pub fn children<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Self> {
         self.elements().filter(move |child| child.name == name)
     }
 
-    /// The first element of that name in it.
     pub fn child(&self, name: &str) -> Option<&Self> {
         self.elements().find(|child| child.name == name)
     }
 
-    /// The first element of that name in it, to be changed.
     pub fn child_mut(&mut self, name: &str) -> Option<&mut Self> {
         self.nodes.iter_mut().find_map(|node| match node {
             Node::Element(element) if element.name == name => Some(element),
@@ -118,7 +105,6 @@ impl Element {
         })
     }
 
-    /// The elements of that name in it, to be changed.
     pub fn children_mut<'a>(&'a mut self, name: &'a str) -> impl Iterator<Item = &'a mut Self> {
         self.nodes.iter_mut().filter_map(move |node| match node {
             Node::Element(element) if element.name == name => Some(element),
@@ -126,7 +112,6 @@ impl Element {
         })
     }
 
-    /// Removes the elements of these names from it.
     pub fn drop_children(&mut self, names: &[&str]) {
         self.nodes
             .retain(|node| !matches!(node, Node::Element(element) if names.contains(&element.name.as_str())));
@@ -137,7 +122,7 @@ impl Element {
         path.split('/').try_fold(self, |element, name| element.child(name))
     }
 
-    /// The text in it, without that of its elements and without white space around it.
+    /// The element's own text, trimmed, without that of its children.
     pub fn text(&self) -> String {
         let texts = self.nodes.iter().filter_map(|node| match node {
             Node::Text(text) => Some(text.as_str()),
@@ -146,14 +131,13 @@ impl Element {
         texts.collect::<String>().trim().to_owned()
     }
 
-    /// Reads a document.
     pub fn parse(text: &str) -> Result<Self, XmlError> {
         if text.len() > LENGTH_MAX {
             return Err(wrong(format!("it is longer than {LENGTH_MAX} bytes")));
         }
         let mut reader = Reader::from_str(text);
         reader.config_mut().expand_empty_elements = true;
-        // Those that are open, the outermost first.
+        // The stack of open elements.
         let mut open: Vec<Self> = Vec::new();
         let mut root = None;
         loop {
@@ -190,7 +174,7 @@ impl Element {
                     }
                 }
                 Event::DocType(_) => return Err(wrong("it has a document type")),
-                // Empty elements come as a beginning and an end.
+                // Empty elements are expanded to a start and an end event.
                 Event::Comment(_) | Event::Decl(_) | Event::PI(_) | Event::Empty(_) => {}
                 Event::Eof if open.is_empty() => return root.ok_or_else(|| wrong("it is empty")),
                 Event::Eof => return Err(wrong("its end is missing")),
@@ -219,7 +203,7 @@ impl Element {
         for node in &self.nodes {
             match node {
                 Node::Text(text) => f.write_str(&partial_escape(text.as_str()))?,
-                // Beside text white space would be text.
+                // In mixed content, added white space would become text.
                 Node::Element(element) if has_text => element.write(f, 0)?,
                 Node::Element(element) => {
                     f.write_str("\n")?;
@@ -241,7 +225,7 @@ impl fmt::Display for Element {
     }
 }
 
-/// A value between quotes. Line ends and tabs would be read as spaces.
+/// Escapes an attribute value, including line breaks and tabs, which a parser would turn into spaces.
 fn escaped(value: &str) -> String {
     let value = quick_xml::escape::escape(value);
     value
@@ -271,7 +255,7 @@ fn begun(start: &BytesStart<'_>) -> Result<Element, XmlError> {
     Ok(element)
 }
 
-/// Adds text to the innermost open element. Neighbours are one text.
+/// Adds text to the innermost open element, and merges adjacent texts.
 fn add_text(open: &mut [Element], text: &str) {
     let Some(element) = open.last_mut() else { return };
     match element.nodes.last_mut() {

@@ -1,11 +1,12 @@
 //! Saves branch points: those that a former holder of the vault made in a returning store, and that this cluster never saw.
 //!
-//! ◆ That holder acknowledged them. Our cycles ran without them, so our lists have let their packs go, and the store is about to delete by these lists. Copying the packs
-//! back would not help, because no name that a list has let go is ever relied on again. So each point is read from that store alone, and backed up anew.
+//! ◆ That holder acknowledged them. Our garbage collection ran without them, so our pack lists have dropped their packs, and the store is about
+//! to delete those. Copying the packs back would not help, because a dropped pack name is never relied on again.
+//! So each point is read from that store alone, and backed up again.
 //!
-//! The new point is held, since its date may make retention drop it. Its id follows from the old one, so a repeated attempt finds it. The old manifest goes last.
+//! The new point gets a hold, since retention might expire it. Its id derives from the old one, so a retry finds it. The old manifest goes last.
 //!
-//! The log forgets points some time after they were given up. So old points that we removed while the store was out return in the same way.
+//! The log forgets removed points after some time. So old points that we removed while the store was offline return in the same way.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,17 +31,17 @@ use crate::sweep::deleting::delete_all;
 use crate::sweep::{Found, read_found};
 
 impl Copier<'_> {
-    /// Returns whether the log has new points. `is_known` says whether it has a point, or has given it up.
+    /// Returns whether the log has new points. `is_known` says whether the log has a point or has removed it.
     pub(super) async fn save_branch_points(
         &self,
         is_known: &(dyn Fn(PointId) -> bool + Sync),
     ) -> Result<bool, WorkerError> {
-        // Without a list nothing was let go, and the compare hands the points over as they are.
+        // Without a pack list no pack was dropped, and the comparison adopts the points as they are.
         let Some(list) = self.list.as_ref().map(|counted| &counted.list) else {
             return Ok(false);
         };
         let main = Vault::in_main(&self.engine.vault);
-        // Its own index relies on no pack of the vault, and still stores once what these points share.
+        // A private index relies on no existing pack of the vault, and still deduplicates among these points.
         let engine = Engine {
             reader: Arc::new(VaultReader::new(Arc::clone(&main), None)),
             vault: main,
@@ -99,11 +100,11 @@ impl Copier<'_> {
     async fn save(&self, engine: &Engine, branch: &Manifest) -> Result<(), WorkerError> {
         let (main, point) = (&engine.vault, self.saved_id(branch.point));
         let name = names::point(branch.item, point);
-        // An attempt may have ended between its put and the log's entry.
+        // An earlier attempt may have uploaded the manifest without reaching the log.
         main.backend.delete(&name).await.map_err(tresor_storage::Error::from)?;
         backup::run(engine, self.request(branch).await?, self.steering.clone()).await?;
-        // ◆ Cycles do not wait for the session of a copy job. A pack goes by the second list that finds it unneeded, and a catalogue names the first one before that.
-        // The new point makes any running cycle void. So its packs are safe if no newer list is named now.
+        // ◆ Garbage collection does not wait for a copy job's session. Only the second list that finds a pack unneeded deletes it, and a catalogue
+        // names the first list before that. The new point voids any collection in progress. So its packs are safe if no newer list is named now.
         if self.has_newer_list().await? {
             return Err(CopyError::Overtaken(branch.point).into());
         }
@@ -119,7 +120,7 @@ impl Copier<'_> {
             saved.held = Some(format!("saved from a returning store; was point {}", branch.point));
             self.engine.port.adopt(&[*saved]).await?;
         }
-        // ◆ The old manifest goes next.
+        // ◆ Confirm the adoption, because the old manifest is deleted next.
         if !self.engine.port.counts(point).await? {
             return Err(CopyError::Overtaken(branch.point).into());
         }
@@ -180,7 +181,7 @@ impl Copier<'_> {
     }
 }
 
-/// Lets a backup put packs and manifest under the session of the copy job. The job hands the point to the log afterwards.
+/// Lets a backup upload packs and manifest under the copy job's session without a commit. The job has the log adopt the point afterwards.
 struct Uncommitted(Session);
 
 #[async_trait]

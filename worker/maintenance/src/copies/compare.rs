@@ -1,8 +1,8 @@
-//! Compares a store that is new or in doubt with the others, and brings what it lacks.
+//! Resyncs a new or doubted store: compares it with the others and copies what it lacks.
 //!
-//! The newest point of each item comes first, so every machine soon has a point there. What only this store has goes to the main store.
+//! The newest point of each item comes first, so every VM soon has a point there. Objects that only this store has are copied to the main store.
 //!
-//! ◆ A listing may leave names out. So the store counts only after a verify has found every point of the log there, and every pack that index segments name.
+//! ◆ A listing may omit names. So the store is in sync only after a verify has found all points of the log and all indexed packs there.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -31,14 +31,14 @@ use crate::port::LoggedPoint;
 use crate::port::sweep::ItemShare;
 use crate::sweep::{Found, read_found};
 
-/// How often a verify may find something that another store has.
+/// Maximum rounds of verify and repair.
 const ROUNDS: usize = 3;
-/// Manifests that are put between two looks at the claims.
+/// Manifests uploaded between two checks of the claim.
 const POINTS_A_STEP: usize = 1000;
-/// Points that are handed over with one call: some hundred kilobytes, one entry of the log.
+/// Points adopted per call: a few hundred kilobytes in one log entry.
 const ADOPTED: usize = 500;
 
-/// What the log says of the points of the vault.
+/// The vault's points according to the log.
 #[derive(Default)]
 struct Logged {
     points: HashMap<PointId, LoggedPoint>,
@@ -47,18 +47,17 @@ struct Logged {
     given_up: BTreeSet<PointId>,
 }
 
-/// Brings points one by one.
+/// State for copying points one by one.
 struct Bringing {
     needed: Needed,
-    /// Packs that are there now.
+    /// Packs known to be in the store.
     packs: BTreeSet<PackId>,
 }
 
 impl Copier<'_> {
-    /// Brings everything that the store lacks.
     pub(super) async fn compare(&mut self) -> Result<(), WorkerError> {
         if self.is_main {
-            // No other store is whole, so there is nothing to compare with.
+            // No other store is in sync, so there is nothing to compare with.
             return Ok(());
         }
         let mut logged = self.logged().await?;
@@ -72,13 +71,13 @@ impl Copier<'_> {
         let bytes = lacks.packs.iter().map(|(_, length)| u64::from(length)).sum();
         self.steering.progress.set_total(bytes);
 
-        // One of two copies with different lengths is cut.
+        // If two copies of a pack differ in length, one is truncated.
         let lengths = lacks.packs.iter().map(|(pack, _)| pack);
         let cut = lengths.filter(|pack| main_lacks.packs.length(*pack).is_some());
         self.mend(cut.collect()).await?;
-        // ◆ This comes before anything of `moved/`: what this store alone has is read by what led there until now.
+        // ◆ Do this before changing `moved/`. Data that only this store has are found through its existing forwarding objects.
         self.give_back(&main, &main_lacks, &logged).await?;
-        // ◆ If something that leads on is missing, the old packs may have the only copy.
+        // ◆ If a forwarding object or its target is missing, the old packs may have the only copy.
         self.keeps |= !self.align_moved(&main).await?;
 
         let there = names_in(self.target(), names::POINTS).await?;
@@ -101,7 +100,7 @@ impl Copier<'_> {
         }
         let segments = lacks.segments.iter().map(|segment| names::index_segment(*segment));
         self.copy_objects(segments.collect()).await?;
-        // ◆ The list comes after all that it moved. If the other stores burn before that, whoever takes the vault over here must not delete by this list.
+        // ◆ Copy the list after all data that it moved. If the other stores are lost before that, a takeover here must not delete by this list.
         self.take_list().await?;
 
         let missing = logged.points.values().filter(|logged| !there.contains(&logged.point));
@@ -109,7 +108,7 @@ impl Copier<'_> {
         let of_main: BTreeSet<PointId> = lacks.points.iter().map(|(_, point)| *point).collect();
         let mut whole = Vec::with_capacity(missing.len());
         for logged in missing {
-            // What the main store has of a point is here by now.
+            // The packs that the main store has were copied above.
             if of_main.contains(&logged.point) || self.bring_point(&logged, &mut bringing).await? {
                 whole.push(logged);
             }
@@ -126,7 +125,7 @@ impl Copier<'_> {
         self.report().await
     }
 
-    /// The newest pack that was there, and that nobody has let go. ◆ From now on the log knows by it whether somebody sets the store back.
+    /// The newest pack that was in the store and that no list has dropped. ◆ The log uses it from now on to detect a rollback of the store.
     fn newest_of(&self, packs: &PackList) -> Option<PackId> {
         let packs = packs.iter().map(|(pack, _)| pack);
         let packs = packs.filter(|pack| !self.lacking.contains(pack) && !self.is_explained(*pack));
@@ -156,15 +155,14 @@ impl Copier<'_> {
         Ok(all)
     }
 
-    /// Whether the newest list lets a pack go. Then what points need of it is elsewhere, and nobody copies it.
+    /// Whether the newest list drops a pack. Its live data were then moved elsewhere, and the pack is not copied.
     fn is_let_go(&self, pack: PackId) -> bool {
         let list = self.list.as_ref().filter(|_| !self.engine.keeps);
         list.is_some_and(|counted| counted.list.standing(pack) == Standing::Gone)
     }
 
-    /// ◆ In each store, hints lead to where the main store leads them: marks follow that one alone. An earlier cycle may have moved the same pieces elsewhere.
-    ///
-    /// Answers whether this store has all that leads on there.
+    /// Aligns this store's `moved/` with the main store's. Returns whether this store has all forwarding objects and their targets.
+    /// ◆ Hints must resolve as in the main store, because marking follows only that one. An earlier run may have moved the same pieces elsewhere.
     async fn align_moved(&self, main: &Vault) -> Result<bool, WorkerError> {
         let theirs = names_in(main.backend.as_ref(), names::MOVED).await?;
         let ours = names_in(self.target(), names::MOVED).await?;
@@ -188,8 +186,8 @@ impl Copier<'_> {
         let looks = stream::iter(looks.collect::<Vec<_>>()).buffer_unordered(OBJECTS);
         let wrong: Vec<Option<Moved>> = looks.try_collect().await?;
         for right in wrong.into_iter().flatten() {
-            // ◆ What it leads to comes first. Otherwise the store could not restore what it shows for a while, and the others may burn just then. If some of that is lost,
-            // this store may have the only copy.
+            // ◆ Copy the target packs first. Otherwise the store would briefly list points that it cannot restore, and the others might fail then.
+            // If a target is lost, this store may have the only copy.
             if self.bring_heirs(main, &right).await? {
                 mend_object(&sources, self.target(), &names::moved(right.pack), None).await?;
             }
@@ -197,9 +195,9 @@ impl Copier<'_> {
         Ok(is_whole)
     }
 
-    /// Brings objects of `moved/` that this store lacks. Answers whether something leads on from each old pack that it still has.
+    /// Copies missing forwarding objects (`moved/`). Returns whether each old pack that this store still has is fully forwarded.
     ///
-    /// ◆ As long as this store has an old pack, its points are read there. So what the object leads to comes before the object.
+    /// ◆ While this store has an old pack, its points are read from that pack. So the target packs are copied before the forwarding object.
     async fn bring_new_moved(
         &self,
         (main, sources): (&Vault, &Sources<'_>),
@@ -226,7 +224,7 @@ impl Copier<'_> {
                     Err(error) => return Err(error.into()),
                 }
             }
-            // Several lead to the same packs. These are copied side by side here, and looked for again below.
+            // Several objects share target packs. Copy those concurrently here; the loop below checks them again.
             let heirs = moved.iter().flat_map(|object| object.places().map(|new| new.pack));
             let heirs: BTreeSet<PackId> = heirs.collect();
             self.copy_packs(heirs).await?;
@@ -238,9 +236,9 @@ impl Copier<'_> {
         Ok(is_whole)
     }
 
-    /// Puts what only this store has into the main store, as far as points need it.
+    /// Copies objects that only this store has to the main store, as far as points need them.
     ///
-    /// The log may not know such a point, because it was made again from an older backup. Then the point counts again.
+    /// A log that was rebuilt from an older backup may not know such a point. The point is then adopted.
     async fn give_back(&self, main: &Vault, lacks: &Lacks, logged: &Logged) -> Result<(), WorkerError> {
         check_standing(main.backend.as_ref(), main.id, self.engine.claim)
             .await
@@ -273,7 +271,7 @@ impl Copier<'_> {
             }
             let packs = match needed.by(&manifest).await {
                 Ok(packs) => packs,
-                // It was never whole here, or is not any more.
+                // The point is incomplete in this store.
                 Err(error) if error.is_lost() => continue,
                 Err(error) => return Err(error.into()),
             };
@@ -288,7 +286,7 @@ impl Copier<'_> {
                     ours.object(target, &name, None).await?;
                     unknown.extend((!logged.points.contains_key(point)).then_some(name));
                 }
-                // Others may need the same packs.
+                // Reset the cache, because other points may need the same packs.
                 false => needed = self.needed(&self.there),
             }
         }
@@ -302,9 +300,9 @@ impl Copier<'_> {
         self.adopt(main, unknown).await
     }
 
-    /// Puts what the newest list moved into the main store, if that has neither the old packs nor anything that leads on. Returns who wrote the new ones.
+    /// Copies the newest list's moved data to the main store, if that has neither the old pack nor its forwarding object. Returns the packs' writers.
     ///
-    /// ◆ Hints of points end at the old packs. Without this the main store would show these points, and a later cycle would not find what they need.
+    /// ◆ Hints name the old packs. Without this the main store would list these points, and a later garbage collection would miss their data.
     async fn give_back_moved(
         &self,
         target: &dyn Backend,
@@ -339,7 +337,7 @@ impl Copier<'_> {
         Ok(writers)
     }
 
-    /// Hands points over that the log does not know.
+    /// Has the log adopt points that it does not know.
     async fn adopt(&self, main: &Vault, names: Vec<String>) -> Result<(), WorkerError> {
         if names.is_empty() {
             return Ok(());
@@ -358,7 +356,6 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Brings the newest point of each item.
     async fn bring_newest(
         &mut self,
         logged: &Logged,
@@ -374,7 +371,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Brings the packs that a point needs. Answers whether the store has all of them.
+    /// Copies the packs that a point needs. Returns whether the store has all of them.
     async fn bring_point(&mut self, logged: &LoggedPoint, bringing: &mut Bringing) -> Result<bool, WorkerError> {
         let vault = &self.engine.vault;
         let needed = async {
@@ -383,7 +380,7 @@ impl Copier<'_> {
         };
         let needed = match needed.await {
             Ok(needed) => needed,
-            // Whoever proves the store says so.
+            // `prove` reports this later.
             Err(error) if error.is_unseen() => return Ok(false),
             Err(error) if error.is_lost() => {
                 tracing::error!(point = %logged.point, error = chain(&error), "no store has this point whole");
@@ -402,16 +399,14 @@ impl Copier<'_> {
             }
         }
         if !is_whole {
-            // ◆ Other points may need the same packs, so these are named again.
+            // ◆ Reset the cache, because other points may need the same packs.
             bringing.needed = self.needed(&self.engine.vault);
         }
         Ok(is_whole)
     }
 
-    /// Verifies the names in this store alone, and brings what is missing.
-    ///
-    /// # Errors
-    /// [`CopyError::Elsewhere`] if only stores that do not answer have some points.
+    /// Verifies the object names in this store alone, and copies what is missing.
+    /// Fails with [`CopyError::Elsewhere`] if some points are only in unreachable stores.
     async fn prove(&mut self, logged: &Logged) -> Result<(), WorkerError> {
         let points = logged.points.values();
         let options = Options {
@@ -450,7 +445,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Brings an object that a verify misses. Answers whether the store has it now.
+    /// Copies an object that a verify reported. Returns whether the store has it now.
     async fn bring_object(
         &mut self,
         name: &str,
@@ -466,7 +461,7 @@ impl Copier<'_> {
             return Ok(self.copy_objects(vec![name.to_owned()]).await? == 0);
         };
         if !self.engine.port.counts(point.point).await? {
-            // It was given up since.
+            // The point was removed meanwhile.
             return Ok(true);
         }
         let point = point.clone();
@@ -479,7 +474,7 @@ impl Copier<'_> {
             self.show(vec![point]).await?;
             return Ok(!self.harmed.contains(id));
         }
-        // Either no store has all that it needs, or one that does not answer has it.
+        // Either no store has all of the point's data, or only an unreachable one has.
         if !self.lacking.is_empty() {
             self.harmed.insert(id);
         }

@@ -1,4 +1,4 @@
-//! Points that a store lacks, because no store has all of their data whole.
+//! Tracks damaged points: those that a store lacks because no store has all of their data intact.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +8,16 @@ use super::{CopyError, CopyPort};
 use crate::control::ControlError;
 use crate::port::store::{Copied, Reached};
 
-/// Points that one report names: what one entry of the log takes.
+/// Points per report, limited by the size of one log entry.
 const REPORTED_MAX: usize = 10_000;
 
-/// Such points, as far as a copy job has found them.
+/// The damaged points that a copy job has found so far.
 #[derive(Default)]
 pub(super) struct Harmed {
     points: BTreeSet<PointId>,
-    /// Those of them of which the log has heard, because there were too many for one report.
+    /// Points already sent in overflow reports.
     told: BTreeSet<PointId>,
-    /// All of which the log may have heard.
+    /// All points that may have reached the log.
     named: BTreeSet<PointId>,
 }
 
@@ -30,10 +30,10 @@ impl Harmed {
         self.points.extend(points);
     }
 
-    /// The store has the point after all.
+    /// Records that the store has the point after all.
     ///
-    /// ◆ The log may have heard that it lacks the point. It takes that back only when another attempt begins, and only for points that the store is still to get. So this one
-    /// has to end before it says that it brought the point.
+    /// ◆ The log may already list the point as missing. It clears that only at the start of another attempt, and only for points in the backlog.
+    /// So this attempt must fail before it reports the point as copied.
     pub(super) fn brought(&mut self, point: PointId) -> Result<(), CopyError> {
         self.points.remove(&point);
         match self.named.contains(&point) {
@@ -48,8 +48,8 @@ impl Harmed {
 
     /// The points that the next report has to name.
     ///
-    /// ◆ The log has to know all points that the store lacks before it hears how far the store is. So those come first for which one report has no room. `from` is what the
-    /// log knows of the store already.
+    /// ◆ The log must know all missing points before it learns the store's progress. So points that exceed one report are sent first.
+    /// `from` is the progress that the log already has.
     pub(super) async fn rest(&mut self, port: &dyn CopyPort, from: Reached) -> Result<Vec<PointId>, ControlError> {
         loop {
             let untold = self.points.difference(&self.told).copied();

@@ -1,4 +1,4 @@
-//! Lists of packs in a store that copy jobs fill: what was moved comes first, and then what went is deleted.
+//! Applies garbage collection's pack lists to a replica: first copies the moved data, then deletes the dropped packs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,14 +37,14 @@ impl Place for Copier<'_> {
 }
 
 impl Copier<'_> {
-    /// Brings the newest list, with all that leads to what was moved. Call it when the store has everything that came before the list.
+    /// Copies the newest list, with the forwarding objects for moved data. Call it when the store has everything that precedes the list.
     ///
-    /// ◆ The list comes last. So whoever takes the vault over from this store alone can go on with every list that it finds there.
+    /// ◆ The list is copied last. So a takeover from this store alone can rely on every list that it finds there.
     pub(super) async fn take_list(&mut self) -> Result<(), WorkerError> {
         let Some(counted) = &self.list else { return Ok(()) };
         let list = &counted.list;
         if holds(Rule::Heirs) && !self.engine.keeps {
-            // ◆ If nothing leads on from an old pack, this store may have the only copy of what was moved.
+            // ◆ If an old pack has no forwarding object, this store may have the only copy of the moved data.
             self.keeps |= !self.lead_on(list).await?;
         }
         if !self.is_main {
@@ -58,9 +58,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// ◆ What the newest list moved is in its papers: the main store may have no objects of it yet. What earlier lists moved is in the main store.
-    ///
-    /// Answers whether this store has all of that now.
+    /// Writes the forwarding objects to this store, and returns whether it has all of them now.
+    /// ◆ The newest list's moves come from its step results, as the main store may not have their objects yet. Older moves come from the main store.
     async fn lead_on(&self, list: &List) -> Result<bool, WorkerError> {
         let main = Vault::in_main(&self.engine.vault);
         let mut lost = 0;
@@ -97,9 +96,9 @@ impl Copier<'_> {
         Ok(lost == 0)
     }
 
-    /// Brings what was moved out of a pack that no store has any more. This is for a store that may lack what the newest list moved. Answers whether nothing is lost.
+    /// Copies the data moved out of a pack that no store has, for a store that may lack the newest list's moves. Returns whether nothing is lost.
     ///
-    /// ◆ Another store that has this list also has everything that leads to what was moved, or still the packs. So if that one has neither, nobody needs the pack.
+    /// ◆ Any other store with this list has either the forwarding objects or the old packs. So if it has neither, no point needs the pack.
     pub(super) async fn bring_moved(&self, old: PackId) -> Result<bool, WorkerError> {
         let mut has_list = false;
         for other in &self.others {
@@ -121,8 +120,8 @@ impl Copier<'_> {
         Ok(has_list && list.is_some_and(|list| list.standing(old) == Standing::Gone))
     }
 
-    /// Brings the packs to which an object in `moved/` leads. If a later cycle has moved their data again, it brings what leads there. `from` is the vault in the store
-    /// that has the object. Answers whether this store has all of it now.
+    /// Copies the target packs of a forwarding object, and follows later moves. `from` is the vault in the store that has the object.
+    /// Returns whether this store has all of the data now.
     pub(super) async fn bring_heirs(&self, from: &Vault, moved: &Moved) -> Result<bool, WorkerError> {
         let mut heirs: Vec<PackId> = moved.places().map(|new| new.pack).collect();
         let (mut seen, mut is_whole) = (BTreeSet::new(), true);
@@ -146,7 +145,7 @@ impl Copier<'_> {
         Ok(is_whole)
     }
 
-    /// Brings the newest catalogue, if the list that it names is there.
+    /// Copies the newest catalogue, if this store has the list that it names.
     pub(super) async fn bring_catalogue(&self) -> Result<(), WorkerError> {
         let found = read_newest(&Vault::in_main(&self.engine.vault)).await?;
         let Some(id) = found.id.filter(|_| !self.is_main) else {
@@ -167,9 +166,9 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Deletes by the newest list, when the store has everything up to there.
+    /// Deletes what the newest list drops, once the store has caught up to that list.
     ///
-    /// ◆ Manifests go before packs, also those of points that were given up since: what was moved out of a pack may be gone by now, too.
+    /// ◆ Manifests are deleted before packs, also those of points removed since. The data moved out of a pack may be gone by now, too.
     pub(super) async fn delete(&mut self) -> Result<(), WorkerError> {
         let Some(counted) = self.list.as_ref().filter(|_| !self.is_main && !self.keeps) else {
             return Ok(());
@@ -180,12 +179,12 @@ impl Copier<'_> {
             return Ok(());
         }
         if self.engine.list.as_ref().is_some_and(|newest| newest.id != list.id) {
-            // Nobody can read the newest one. The next one lets the same packs go.
+            // The newest list is unreadable. The next one drops the same packs.
             self.reached.swept = at;
             return Ok(());
         }
-        // ◆ Whoever takes the vault over from this store goes by the list that its newest catalogue names. The main store may have no catalogue with this one yet. A
-        // store that is not level has none with this list either.
+        // ◆ A takeover from this store uses the list that its newest catalogue names. The main store may have no catalogue with this list yet.
+        // A store that has not caught up has none either.
         self.bring_catalogue().await?;
         let is_named = read_newest(&self.there).await?.catalogue.list == Some(list.id);
         if !is_named && holds(Rule::Level) {
@@ -194,7 +193,7 @@ impl Copier<'_> {
         if holds(Rule::Manifests) {
             self.delete_given_up().await?;
         }
-        // A list names all packs that any store had, so nobody has to look here.
+        // A list names the packs of all stores, so this store needs no listing.
         let needed = still_needed(&self.there, &self.engine.damage, list.gone()).await?;
         let packs = list.gone().filter(|pack| !needed.contains(pack));
         let packs: Vec<String> = packs.map(names::pack).collect();
@@ -209,10 +208,10 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Deletes gone packs in a store that is too full to get what it lacks. Needs no put. Returns whether any went.
+    /// Deletes dropped packs in a store that is too full to catch up. Needs no upload. Returns whether any were deleted.
     ///
-    /// ◆ A pack stays if a point that this store shows needs it. Points that it does not show yet may need one that goes. So the log first hears that packs were
-    /// passed over, and the store shows no further point before it has what the list moved.
+    /// ◆ A pack stays if a point published in this store needs it. Unpublished points may need a deleted one. So the log first learns that packs
+    /// were skipped, and the store publishes no further point until it has the list's moved data.
     pub(super) async fn make_room(&mut self) -> Result<bool, WorkerError> {
         let Some(counted) = self.list.as_ref().filter(|_| !self.keeps) else {
             return Ok(false);
@@ -241,7 +240,7 @@ impl Copier<'_> {
         Ok(true)
     }
 
-    /// Deletes manifests of points that were given up. The log keeps such a point until each store has said so.
+    /// Deletes the manifests of removed points. The log keeps such a point until each store has confirmed the deletion.
     pub(super) async fn delete_given_up(&self) -> Result<(), WorkerError> {
         for number in 0..LOOKS {
             let share = ItemShare { number, parts: LOOKS };
@@ -274,7 +273,7 @@ impl Copier<'_> {
     }
 }
 
-/// Packs that a list lets go. Nobody needs their lengths here.
+/// The packs that a list drops, with dummy lengths.
 fn gone(list: &List) -> BTreeMap<PackId, u32> {
     list.gone().map(|pack| (pack, 0)).collect()
 }

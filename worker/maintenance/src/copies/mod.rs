@@ -1,15 +1,14 @@
-//! Copies a vault to one of its stores. Backups write to the others.
+//! Replicates a vault to one of its stores. Backups write to the others.
 //!
-//! The log says what the store lacks, in the order in which it came to count: a row for each backup, and one for the newest list of packs. A job works the rows off. It
-//! first compares a store that is new or in doubt with the others (`compare`). Every object is checked on its way, and nothing here needs to be undone: whoever does a
-//! step again finds it done.
+//! The log keeps the store's backlog in commit order: a row for each backup, and one for the newest pack list. A copy job works through the rows.
+//! It first compares a new or doubted store with the others (`compare`). Every object is checked in transit, and every step is idempotent.
 //!
-//! ◆ A store shows a point only if it alone can restore it. These rules keep that:
-//! 1. The packs of all rows come first, also those of points that were given up. Then come the manifests.
-//! 2. A pack may be gone everywhere, because a list of packs let it go. Then its data are elsewhere, and later rows bring them. So no manifest is put before the job
-//!    has worked off the row of a list that is not older (`Copier::may_show`).
-//! 3. A store deletes only when it has everything up to the newest list, and has what was moved (`lists`).
-//! 4. If a pack is lost, nothing is deleted: the pack may have had what was moved out of another one.
+//! ◆ A store publishes a point's manifest only if it alone can restore the point. These rules ensure that:
+//! 1. The packs of all rows are copied first, also those of removed points. The manifests follow.
+//! 2. A pack may be gone everywhere, because a pack list dropped it. Later rows then bring its moved data. So no manifest is uploaded before the
+//!    job has processed the row of that list or a newer one (`Copier::may_show`).
+//! 3. A store deletes only when it has everything up to the newest list, including the moved data (`lists`).
+//! 4. If a pack is lost, nothing is deleted, because it may have held data moved out of another pack.
 
 mod branches;
 mod compare;
@@ -53,93 +52,84 @@ use crate::port::sweep::ItemShare;
 use crate::port::{AdoptedPoint, LoggedPoint};
 use harmed::Harmed;
 
-/// In how many looks the points of a vault are read: a worker never has all of three million in memory.
+/// Number of shards in which a vault's points are read, so that a worker never has all of three million in memory.
 const LOOKS: u32 = 16;
-/// Packs on their way at the same time. Each is 32 MiB at most, and in memory once.
+/// Concurrent pack copies. Each takes at most 32 MiB of memory.
 const PACKS: usize = 4;
-/// Small objects on their way at the same time.
+/// Concurrent copies of small objects.
 const OBJECTS: usize = 16;
-/// How long the store may take to say whether it is ours.
+/// Timeout of the first check whether the store belongs to this vault.
 const FIRST_ANSWER: Duration = Duration::from_secs(20);
 
-/// Who knows what the store lacks.
+/// A copy job's interface to the log.
 #[async_trait]
 pub trait CopyPort: Send + Sync + 'static {
-    /// The next rows after that entry of the log; none: that is all for now.
+    /// The next backlog rows after this log entry; empty if there are none for now.
     async fn owed(&self, after: u64) -> Result<Vec<OwedRow>, ControlError>;
 
-    /// Points of some items, the newest of each item first, and those that were given up as long as this store may show them.
+    /// The points of a share of the items, each item's newest first. Includes removed points while this store may still have their manifests.
     async fn points(&self, share: ItemShare) -> Result<Vec<LoggedPoint>, ControlError>;
 
-    /// Whether a point counts now.
+    /// Whether a point is committed and not removed.
     async fn counts(&self, point: PointId) -> Result<bool, ControlError>;
 
-    /// Notes how far the store is.
+    /// Records the store's progress.
     async fn report(&self, copied: &Copied) -> Result<(), ControlError>;
 
-    /// Takes points in that the log did not know. Returns how many of them are new.
+    /// Adopts points that the log did not know. Returns how many of them are new.
     async fn adopt(&self, found: &[AdoptedPoint]) -> Result<u64, ControlError>;
 
-    /// Says that manifests of points that were given up are gone in this store.
+    /// Confirms that this store has deleted the manifests of these removed points.
     async fn dropped(&self, points: &[PointId]) -> Result<(), ControlError>;
 
-    /// Has the store compared with the others. Answers whether there is another one that is whole.
+    /// Marks the store for resync. Returns whether another store is in sync.
     async fn doubt(&self, why: &str) -> Result<bool, ControlError>;
 }
 
-/// What a copy job works with.
+/// The inputs of a copy job.
 pub struct CopyEngine {
     /// The vault in all of its stores.
     pub vault: Arc<Vault>,
-    /// The store that is copied to.
+    /// The target store.
     pub store: VaultStore,
-    /// How far it is.
+    /// The target's progress when the job begins.
     pub from: Reached,
-    /// ◆ Nothing is deleted there now: what the newest list of packs moved may be lost.
+    /// ◆ Forbids deletions in the target, because data that the newest pack list moved may be lost.
     pub keeps: bool,
-    /// Who knows what it lacks.
     pub port: Arc<dyn CopyPort>,
     /// The claim under which the cluster holds the vault.
     pub claim: ListedClaim,
-    /// The keys of the vault.
     pub keys: Opened,
-    /// The attempt's session.
     pub session: Session,
-    /// The newest list of packs that counts.
+    /// The newest committed pack list.
     pub list: Option<KnownList>,
-    /// What no store has whole.
+    /// Data that no store has intact.
     pub damage: Arc<Damage>,
-    /// A folder for what does not fit into memory.
+    /// A directory for data that do not fit into memory.
     pub spill: PathBuf,
 }
 
-/// Why a store did not get everything.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// Stores that do not answer have the only copies.
     #[error("{count} points are only in stores that do not answer, among them {first}")]
     Elsewhere {
-        /// How many.
         count: u64,
-        /// One of them.
         first: PointId,
     },
-    /// The store did not answer the first question.
     #[error("store {0} does not answer")]
     Silent(String),
-    /// A store that had the vault has nothing of it.
     #[error("nothing of the vault is left in {0}")]
     Emptied(String),
-    /// A cycle has deleted something since the job began. The next attempt knows of that.
+    /// Garbage collection has deleted a pack since the job began. The next attempt knows the newer list.
     #[error("pack {0} was deleted while the store was compared")]
     Changed(PackId),
     /// The next attempt may have room.
     #[error("store {0} was full, so packs that no point needs were deleted there first")]
     MadeRoom(String),
-    /// A cycle ran while a point was stored anew, and may not have spared its packs.
+    /// Garbage collection ran while a branch point was saved, and may have deleted its packs.
     #[error("a cycle ran while point {0} of another site was saved")]
     Overtaken(PointId),
-    /// Another job has mended its data since this one began. The next attempt copies it.
+    /// Another job has repaired the point since this one began. The next attempt copies it.
     #[error("point {0} was damaged in all stores, and is whole again")]
     Whole(PointId),
 }
@@ -151,16 +141,12 @@ impl From<CopyError> for WorkerError {
 }
 
 impl CopyError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         Kind::Retry
     }
 }
 
-/// Brings a store what it lacks, and deletes what went.
-///
-/// # Errors
-/// By cause; [`WorkerError::Interrupted`] when told to stop. What was reported until then stays done.
+/// Copies what a store lacks, and deletes what was dropped. Cancellation gives [`WorkerError::Interrupted`]; reported progress is kept.
 pub async fn run_copy(engine: &CopyEngine, steering: Steering) -> Result<Copied, WorkerError> {
     tokio::select! {
         copied = Box::pin(copy(engine, &steering)) => copied,
@@ -173,15 +159,15 @@ async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<Copied, Worker
     copier.join().await?;
     copier.check_place().await?;
     if engine.store.standing == StoreStanding::Drained {
-        // It takes nothing new, and shows nothing that was given up.
+        // A drained store takes no new data, but must not list removed points.
         copier.delete_given_up().await?;
         return copier.said().await;
     }
     copier.check_newest().await?;
-    // ◆ This store answers, whatever becomes of the others. If the log took it for away because another one does not answer, no store would be left for backups.
-    // And from now on its folder has to be there. If its disk is not mounted one day, nobody fills another one.
+    // ◆ Report now that this store answers. If another store's outage made the log mark it offline, no store would be left for backups.
+    // From now on its directory must also exist, so that an unmounted disk does not cause another disk to be filled.
     copier.report().await?;
-    // Perhaps only a lost store has the newest list. Then the copy goes on when the log has chosen another main store.
+    // Only a lost store may have the newest list. The copy then continues once the log has chosen another main store.
     copier.read_list().await?;
     copier.look_for_damaged().await?;
     if let Err(error) = Box::pin(copier.fill()).await {
@@ -197,32 +183,32 @@ async fn copy(engine: &CopyEngine, steering: &Steering) -> Result<Copied, Worker
     copier.said().await
 }
 
-/// A list of packs, and the entry of the log by which it counted.
+/// A pack list, and the index of the log entry that committed it.
 struct Counted {
     list: List,
     at: u64,
 }
 
-/// A copy job at work.
+/// The state of a running copy job.
 struct Copier<'a> {
     engine: &'a CopyEngine,
     steering: &'a Steering,
-    /// The vault in the store that is copied to, alone.
+    /// The vault as seen through the target store alone.
     there: Arc<Vault>,
-    /// Its other stores, the nearest first.
+    /// The vault's other stores, the nearest first.
     others: Vec<Arc<dyn Backend>>,
-    /// Whether this is the main store. Cycles see to lists and deletes there.
+    /// Whether the target is the main store, where garbage collection handles lists and deletions.
     is_main: bool,
     list: Option<Counted>,
     reached: Reached,
-    /// The newest row of a list that this job has worked off.
+    /// The newest pack list row that this job has processed.
     listed: u64,
     keeps: bool,
     is_compared: bool,
     last: Option<PackId>,
-    /// What no store has whole, as far as this job found it.
+    /// Data that this job found intact in no store.
     lost: Damage,
-    /// Packs that no store has whole, and that are not here.
+    /// Packs that the target lacks and no store has intact.
     lacking: BTreeSet<PackId>,
     harmed: Harmed,
     mended: Damage,
@@ -256,7 +242,7 @@ impl<'a> Copier<'a> {
         })
     }
 
-    /// Brings everything that the store lacks.
+    /// Copies everything that the store lacks.
     async fn fill(&mut self) -> Result<(), WorkerError> {
         match self.engine.store.standing {
             StoreStanding::New | StoreStanding::Doubted => self.compare().await?,
@@ -265,7 +251,7 @@ impl<'a> Copier<'a> {
         self.work_off().await
     }
 
-    /// Reads the newest list of packs that counts, unless that was done.
+    /// Reads the newest committed pack list, unless it is loaded already.
     async fn read_list(&mut self) -> tresor_storage::Result<()> {
         let engine = self.engine;
         let Some(KnownList { id, counted, .. }) = engine.list.filter(|_| self.list.is_none()) else {
@@ -290,13 +276,13 @@ impl<'a> Copier<'a> {
         self.there.backend.as_ref()
     }
 
-    /// What the log is to hear next. Points for which it has no room are reported before.
+    /// Builds the next report for the log. Damaged points that do not fit are reported first.
     async fn said(&mut self) -> Result<Copied, WorkerError> {
         let engine = self.engine;
         Ok(Copied {
             harmed: self.harmed.rest(engine.port.as_ref(), engine.from).await?,
             reached: self.reached,
-            // ◆ Before the store shows everything, it does not count.
+            // ◆ The store is not in sync until it has published every point.
             is_compared: self.is_compared && self.reached.passed <= self.reached.level,
             last: self.last,
             lost: self.lost.clone(),
@@ -304,7 +290,7 @@ impl<'a> Copier<'a> {
         })
     }
 
-    /// ◆ Looks at the claims, and then reports. A cluster that takes the vault over in this store finds what was put before, or is found here.
+    /// ◆ Checks the claim before reporting. A cluster that takes over in this store either sees the earlier uploads, or is detected here.
     async fn report(&mut self) -> Result<(), WorkerError> {
         self.check_claim().await?;
         let said = self.said().await?;
@@ -316,9 +302,9 @@ impl<'a> Copier<'a> {
         standing.map_err(fenced)
     }
 
-    /// Makes the place a store of the vault, if it is none, and brings new keys. ◆ Our claim comes first, so that nobody else takes it for theirs.
+    /// Joins the target to the vault if necessary, and copies new keys. ◆ Our claim is written first, so no other cluster takes the store.
     async fn join(&self) -> Result<(), WorkerError> {
-        // Nobody waits long for a store that is away: the next attempt comes soon.
+        // Use a short timeout for an unreachable store, because the next attempt comes soon.
         let Ok(has_joined) = timeout(FIRST_ANSWER, self.has_joined()).await else {
             return Err(CopyError::Silent(self.engine.store.url.clone()).into());
         };
@@ -345,7 +331,7 @@ impl<'a> Copier<'a> {
         Ok(join(self.target(), &joining).await.map_err(fenced)?)
     }
 
-    /// ◆ A store that counts has the header. If not, somebody has emptied it, and nothing is whole there.
+    /// ◆ An in-sync store has the vault header. Without it, the store was emptied and needs a resync.
     async fn check_header(&self) -> Result<(), WorkerError> {
         let store = &self.engine.store;
         if store.standing != StoreStanding::Counts || is_there(self.target(), names::HEADER).await? {
@@ -359,7 +345,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Whether the place has our claim, the header and the newest keys.
+    /// Whether the target has our claim, the header and the newest keys.
     async fn has_joined(&self) -> Result<bool, WorkerError> {
         match check_standing(self.target(), self.there.id, self.engine.claim).await {
             Ok(()) => {}
@@ -372,23 +358,23 @@ impl<'a> Copier<'a> {
             return Ok(false);
         }
         let (keys, there) = (&self.engine.keys.revision, read_revisions(self.target()).await?.objects);
-        // ◆ Ours are older if the newest ones are damaged in another store. Nobody brings old keys back: they may have been taken away.
+        // ◆ Our keys are older if the newest ones are damaged in another store. Never copy old keys back, because they may have been revoked.
         if has_newer(&there, &keys.object_name()) {
             return Ok(true);
         }
         let has_newest = there.iter().any(|revision| revision.name == keys.object_name());
-        // ◆ Whoever brought the newest keys may have been interrupted before the old ones were deleted. Until they are, keys that were taken away open this store.
+        // ◆ A key update may have been interrupted before it deleted the old revisions. Until they are deleted, revoked keys open this store.
         Ok(has_newest && keys.superseded(&there).is_empty())
     }
 
-    /// ◆ Somebody may have added a store by another URL, or have linked two places since. Nobody would notice, because such a place has all that it is to have. So each
-    /// job asks. A store that does not answer now is asked by its next job.
+    /// ◆ Detects two stores at one location, through a second URL or a later link. Such a store looks complete, so each job checks this.
+    /// If a store does not answer now, its next job checks again.
     async fn check_place(&self) -> Result<(), WorkerError> {
         let store = &self.engine.store;
         match find_place(self.target(), &self.others).await {
             Ok(Place::Shared(_)) => {}
             Ok(Place::Own | Place::Unclear(_)) => return Ok(()),
-            // A full store may still get room by what this job deletes there.
+            // Continue, because this job's deletions may free space in a full store.
             Err(error) if store.standing == StoreStanding::Counts => {
                 tracing::warn!(
                     error = chain(&error),
@@ -400,13 +386,13 @@ impl<'a> Copier<'a> {
         }
         let error = VaultError::same_place(&store.url);
         match store.standing {
-            // If no other store is whole, this one has the only copy.
+            // If no other store is in sync, this one has the only copy.
             StoreStanding::Counts if !self.engine.port.doubt(&error.to_string()).await? => Ok(()),
             _ => Err(tresor_storage::Error::from(error).into()),
         }
     }
 
-    /// ◆ If the store lacks the newest pack that it had, somebody has set it back. Nobody knows what else it lacks.
+    /// ◆ A store that lacks its newest known pack was rolled back, and may lack anything else.
     async fn check_newest(&mut self) -> Result<(), WorkerError> {
         let engine = self.engine;
         let store = &engine.store;
@@ -428,7 +414,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Whether it is right that this store lacks a pack that it had.
+    /// Whether garbage collection explains why this store lacks a pack that it had.
     async fn was_let_go(&mut self, pack: PackId) -> Result<bool, WorkerError> {
         let engine = self.engine;
         if engine.keeps {
@@ -438,21 +424,21 @@ impl<'a> Copier<'a> {
         Ok(was_let_go(&engine.vault, &self.there, engine.list, pack).await?)
     }
 
-    /// Whether no store needs to have a pack, because a cycle let it go.
+    /// Whether no store needs a pack, because garbage collection dropped it.
     ///
-    /// ◆ If what the newest list moved may be lost, the packs that it lets go are needed again.
+    /// ◆ If data that the newest list moved may be lost, the packs that it drops are needed again.
     fn is_explained(&self, pack: PackId) -> bool {
         let is_gone = |list: &List| list.standing(pack) == Standing::Gone;
         let list = self.list.as_ref().map(|counted| &counted.list);
         list.is_some_and(|list| list.explains_absence(pack) && !(self.engine.keeps && is_gone(list)))
     }
 
-    /// Notes what became of a pack. Answers whether the store has it now.
+    /// Records the result of copying a pack. Returns whether the store has it now.
     ///
-    /// ◆ One that no store has whole is lost, unless a list has let it go. Then later rows bring its data.
+    /// ◆ A pack that no store has intact is lost, unless a list dropped it. In that case later rows bring its data.
     async fn take_pack(&mut self, pack: PackId, copied: Copy) -> Result<bool, WorkerError> {
         match copied {
-            // ◆ What was put last is the first that a store lacks when somebody sets it back.
+            // ◆ A rollback of the store loses the latest upload first.
             Copy::Put(_) => self.last = Some(pack),
             Copy::There => {}
             Copy::Missing | Copy::Damaged if self.is_explained(pack) => {
@@ -462,7 +448,7 @@ impl<'a> Copier<'a> {
             }
             Copy::Missing | Copy::Damaged => {
                 self.check_list_is_newest(pack).await?;
-                // ◆ This store may lack what the newest list moved, and another one have it. Then nothing is lost.
+                // ◆ Another store may have the newest list's moved data that this store lacks. Then nothing is lost.
                 if self.engine.keeps && self.bring_moved(pack).await? {
                     return Ok(false);
                 }
@@ -471,12 +457,12 @@ impl<'a> Copier<'a> {
                 return Ok(false);
             }
         }
-        // It may have been lost once, and points that need it may be shown now.
+        // The pack may have been lost earlier. Points that need it can be published now.
         self.lacking.remove(&pack);
         Ok(true)
     }
 
-    /// ◆ A cycle may have let a pack go since the lease was given. Then the pack is not lost, and the next lease knows why it is not there.
+    /// ◆ Garbage collection may have dropped the pack since the lease was granted. Then it is not lost, and the next lease explains its absence.
     async fn check_list_is_newest(&self, pack: PackId) -> Result<(), WorkerError> {
         match self.has_newer_list().await? {
             true => Err(CopyError::Changed(pack).into()),
@@ -484,7 +470,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Whether a cycle has begun to delete by a list that the lease does not know.
+    /// Whether garbage collection has begun to delete by a list that the lease does not know.
     async fn has_newer_list(&self) -> Result<bool, WorkerError> {
         // A catalogue names a list before anything is deleted by it.
         let named = read_newest(&Vault::in_main(&self.engine.vault)).await?.catalogue.list;
@@ -501,14 +487,14 @@ impl<'a> Copier<'a> {
         Ok(named.as_ref().is_some_and(is_newer))
     }
 
-    /// ◆ No store has this pack whole. It may have had what was moved out of another one, so nothing is deleted now.
+    /// ◆ Records a pack that no store has intact. It may have held data moved out of another pack, so deletions stop.
     fn lose(&mut self, pack: PackId) {
         self.keeps |= !is_in(&self.engine.damage, pack);
         self.lost = self.lost.with(&whole(pack));
         self.lacking.insert(pack);
     }
 
-    /// ◆ Points that need something of a pack that no store has whole are not shown, unless this store has that pack.
+    /// ◆ Finds the damaged packs that this store lacks. Points that need them are not published here.
     async fn look_for_damaged(&mut self) -> Result<(), WorkerError> {
         let packs: BTreeSet<PackId> = by_pack(&self.engine.damage).map(|(pack, _)| pack).collect();
         let target = self.target();
@@ -526,12 +512,12 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Puts whole copies over what is damaged in this store: what a verify has found, and these packs.
+    /// Replaces damaged packs in this store with intact copies: those that a verify found, and `packs`.
     async fn mend(&mut self, mut packs: BTreeSet<PackId>) -> Result<(), WorkerError> {
         let damage = Arc::clone(&self.engine.store.damage);
         packs.extend(by_pack(&damage).map(|(pack, _)| pack));
         for pack in packs {
-            // ◆ Nobody writes the name of a pack again that a list has let go.
+            // ◆ A pack that a list has dropped is never written again.
             let is_whole = self.is_explained(pack)
                 || match mend(&self.sources(), self.target(), pack).await? {
                     Copy::Put(_) | Copy::There => true,
@@ -555,7 +541,7 @@ fn has_newer(there: &[RevisionObject], known: &str) -> bool {
     there.iter().any(|revision| number(&revision.name) > number(known))
 }
 
-/// The names in a folder, without foreign ones.
+/// The object names under a prefix, without foreign ones.
 async fn names_in(backend: &dyn Backend, folder: &str) -> Result<BTreeSet<String>, WorkerError> {
     let listed = backend.list(folder).map_ok(|object| object.name);
     let names = listed

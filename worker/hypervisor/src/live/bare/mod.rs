@@ -1,8 +1,7 @@
-//! A QEMU that runs by itself, behind the port that libvirt stands behind, too. It has no definition, and no guest agent that we
-//! know of.
+//! Implements the `Hypervisor` port for a QEMU without libvirt. It has no stored definition and no known guest agent.
 //!
-//! Its backup is no job, but a filter above each disk. Before the guest overwrites something, the filter copies it to a scratch image. ◆ If the scratch image is full or
-//! does not answer for 45 seconds, the filter gives the backup up, and not the guest's write: drivers of Windows wait for 60 seconds.
+//! A backup is a copy-before-write filter on each disk, not a block job. The filter copies old data to a scratch image.
+//! ◆ If that image is full or stalls for 45 seconds, the backup fails, not the guest's write. Windows drivers time out after 60 seconds.
 
 mod qmp;
 
@@ -21,32 +20,32 @@ use super::name;
 use super::pull::{self, Order};
 use super::xml::Element;
 
-/// How long a task may take, with the wait for other clients of the socket.
+/// Timeout of one operation, including the wait for other clients of the socket.
 const TASK_MAX: Duration = Duration::from_secs(30);
-/// What the names of our nodes and exports begin with.
+/// Name prefix of Tresor's nodes and exports.
 const OURS: &str = "tresor-";
-/// How long a write of the guest may wait for a copy, seconds.
+/// Seconds that a guest write may wait for its copy.
 const COPY_MAX: u32 = 45;
-/// How the names of nodes end that belong to a filter: the image with copies, its file, and the disk as it was. QEMU takes names of 31 characters.
+/// Name suffixes of a filter's nodes: the scratch image, its file, and the snapshot view. QEMU limits node names to 31 characters.
 const COPIES: &str = "-c";
 const FILE: &str = "-f";
 const MOMENT: &str = "-m";
 
-/// A QEMU by its QMP socket, which nobody else may hold open.
+/// A QEMU reached through its QMP socket, which no other client may hold open.
 #[derive(Debug, Clone)]
 pub struct Bare {
     socket: PathBuf,
 }
 
-/// A disk as its guest has it.
+/// A disk attached to a guest device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Device {
     target: String,
-    /// Where the guest has it, as QEMU calls that.
+    /// The device's `qdev` id or QOM path.
     place: String,
-    /// The node that the guest uses: that of its uppermost image, or our filter above it.
+    /// The node that the guest uses: the top image, or our filter above it.
     root: String,
-    /// The node of its uppermost image.
+    /// The node of the top image.
     node: String,
     image: String,
     format: String,
@@ -57,14 +56,13 @@ struct Device {
 }
 
 impl Bare {
-    /// By the socket's path.
     pub fn new(socket: &Path) -> Self {
         Self {
             socket: socket.to_owned(),
         }
     }
 
-    /// The machine, which has no UUID that it must have: the socket is its name.
+    /// Derives the VM's id from the socket path, because a bare QEMU need not have a UUID.
     pub fn machine(&self) -> MachineId {
         let hash = manifest::hash(self.socket.as_os_str().as_encoded_bytes());
         MachineId(*hash.first_chunk().expect("a hash is longer"))
@@ -74,7 +72,7 @@ impl Bare {
         Qmp::connect(&self.socket).await
     }
 
-    /// Where it has its sockets and scratch files.
+    /// The directory for sockets and scratch files.
     pub fn folder(&self) -> &Path {
         self.socket.parent().unwrap_or(Path::new("/"))
     }
@@ -98,7 +96,7 @@ impl Bare {
     }
 }
 
-/// The block layer of a QEMU, as it describes it.
+/// A snapshot of QEMU's block layer.
 struct Layer {
     devices: Vec<Value>,
     nodes: Vec<Value>,
@@ -118,7 +116,7 @@ impl Layer {
         self.nodes.iter().find(|node| node["node-name"] == name)
     }
 
-    /// What a filter is above.
+    /// The `file` child of a filter node.
     fn below(&self, filter: &str) -> Option<&str> {
         let all = |what: &str| self.graph[what].as_array().into_iter().flatten();
         let filter = all("nodes").find(|node| node["name"] == filter && node["type"] == "block-driver")?;
@@ -126,7 +124,7 @@ impl Layer {
         all("nodes").find(|node| node["id"] == edge["child"])?["name"].as_str()
     }
 
-    /// The guest's disks. Drives that belong to no device of it are left out, such as its firmware.
+    /// The guest's disks. Skips firmware flash and drives without a guest device.
     fn disks(&self) -> Vec<Device> {
         let device = |found: &Value| {
             let place = found["qdev"].as_str().filter(|place| !place.contains("flash"))?;
@@ -151,7 +149,6 @@ impl Layer {
         self.devices.iter().filter_map(device).collect()
     }
 
-    /// The guest's disk with this image.
     fn disk_of(&self, image: &str) -> Result<Device, QmpError> {
         let mut disks = self.disks().into_iter();
         let disk = disks.find(|disk| pull::file(&disk.image) == image);
@@ -168,7 +165,7 @@ impl Layer {
     }
 }
 
-/// What a disk is called: the id of its device, or that of its drive, or the device's place.
+/// Names a disk after its device id, else its drive id, else its QOM path.
 fn target(place: &str, drive: &str) -> String {
     let named = place
         .strip_prefix("/machine/peripheral/")
@@ -199,21 +196,21 @@ fn state(answer: &Value) -> State {
     }
 }
 
-/// The socket that a backup of ours is known by, which is a part of the names of its nodes.
+/// The socket path of one of our backups. The node names begin with the socket's file name.
 fn socket_of(folder: &Path, node: &str) -> Option<String> {
     let (socket, _) = node.split_once('.')?;
     name::is_ours(socket).then(|| folder.join(socket).to_string_lossy().into_owned())
 }
 
-/// Disks of an order that have an attribute of this value, with their targets.
+/// The disks of a backup XML whose `attribute` equals `value`, with their targets.
 fn ordered<'a>(order: &'a Element, attribute: &'static str, value: &'static str) -> Vec<(&'a str, &'a Element)> {
     let disks = order.child("disks").into_iter().flat_map(Element::elements);
     let disks = disks.filter(|disk| disk.attribute(attribute) == Some(value));
     disks.filter_map(|disk| Some((disk.attribute("name")?, disk))).collect()
 }
 
-/// What begins a backup: until all filters are in their places, until the server runs, and the exports. The machine has to stand still until the first part is done, so that
-/// all disks have one moment.
+/// The QMP commands that begin a backup, in three phases: insert the filters, start the NBD server, add the exports.
+/// The VM must stay paused through the first phase, so that all disks share one point in time.
 fn beginning(disks: &[Device], backup: &Element) -> Result<[Vec<Order>; 3], QmpError> {
     let lacks = |what: &str| QmpError::Broken(format!("the order has no {what}"));
     let found = |target: &str| {
@@ -274,18 +271,18 @@ fn beginning(disks: &[Device], backup: &Element) -> Result<[Vec<Order>; 3], QmpE
     Ok([first, then, exports])
 }
 
-/// What takes a backup apart, as far as it had begun; and the scratch files that nobody uses then.
+/// The QMP commands that tear down a backup, even a partial one, and the scratch files to delete afterwards.
 fn ending(layer: &Layer, exports: &[Value]) -> (Vec<Order>, Vec<PathBuf>) {
     let mut orders = Vec::new();
     let ids = exports.iter().filter_map(|export| export["id"].as_str());
     let ids: Vec<&str> = ids.filter(|id| id.starts_with(OURS)).collect();
-    // Nobody is connected but who is gone.
+    // Any remaining connection belongs to a dead client.
     orders.extend(
         ids.iter()
             .map(|id| ("block-export-del", json!({ "id": id, "mode": "hard" }))),
     );
     if !ids.is_empty() {
-        // One without our exports is somebody else's.
+        // Stop the server only here: a server without our exports belongs to another program.
         orders.push(("nbd-server-stop", json!({})));
     }
     let nodes = layer.ours();
@@ -317,7 +314,7 @@ async fn carry_out(qmp: &mut Qmp, orders: Vec<Order>) -> Result<(), QmpError> {
     Ok(())
 }
 
-/// Takes apart what a backup has made, as far as it came.
+/// Tears down a backup, even a partial one.
 async fn end(qmp: &mut Qmp) -> Result<(), QmpError> {
     let exports = qmp.list("query-block-exports").await?;
     let (orders, files) = ending(&Layer::look(qmp).await?, &exports);
@@ -325,7 +322,7 @@ async fn end(qmp: &mut Qmp) -> Result<(), QmpError> {
     for file in files {
         match std::fs::remove_file(&file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                // It is that of QEMU's user. So it keeps its name, and QEMU takes what is in it away.
+                // The file belongs to QEMU's user and cannot be removed. Have QEMU truncate it instead.
                 let filename = file.to_string_lossy();
                 qmp.create(json!({ "driver": "file", "filename": filename, "size": 0 }))
                     .await?;
@@ -458,7 +455,7 @@ impl Hypervisor for Bare {
                 carry_out(&mut qmp, then).await?;
                 let exported = carry_out(&mut qmp, exports).await;
                 if exported.is_err() {
-                    // ◆ Here, because later nobody knows whose server it is.
+                    // ◆ Stop the server now. Without our exports, a later cleanup cannot tell who owns it.
                     qmp.ask("nbd-server-stop", json!({})).await?;
                 }
                 exported

@@ -1,4 +1,4 @@
-//! QMP, the protocol in which QEMU takes orders. One client at a time is served, so a connection lasts for one task, and another client waits for its end.
+//! A QMP client. QEMU serves one client at a time, so each connection lasts for only one operation while other clients wait.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,17 +7,14 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 
-/// Longest line: descriptions of all images of the largest machines have some hundred kilobytes.
+/// Line length limit. The image descriptions of the largest VMs take a few hundred kilobytes.
 const LINE_MAX: u64 = 16 << 20;
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Why QEMU did not do what it was told.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum QmpError {
-    /// It said no.
     #[error("{0}")]
     Refused(String),
-    /// Nobody is there.
     #[error("QEMU does not run")]
     Off,
     #[error("{0}")]
@@ -69,7 +66,7 @@ impl Qmp {
         }
     }
 
-    /// What a question about all of something is answered with.
+    /// Runs a query that returns a list.
     pub(super) async fn list(&mut self, command: &str) -> Result<Vec<Value>, QmpError> {
         match self.ask(command, json!({})).await? {
             Value::Array(all) => Ok(all),
@@ -77,7 +74,7 @@ impl Qmp {
         }
     }
 
-    /// Makes an image, which is a job.
+    /// Runs `blockdev-create` and waits for its job.
     pub(super) async fn create(&mut self, options: Value) -> Result<(), QmpError> {
         const JOB: &str = "tresor-create";
         self.ask("blockdev-create", json!({ "job-id": JOB, "options": options }))

@@ -1,4 +1,4 @@
-//! The worker's end of a guard.
+//! The worker's connection to a guard.
 
 use std::fmt;
 use std::io;
@@ -18,16 +18,16 @@ use crate::detached::Apart;
 use crate::live::MachineConfig;
 use crate::live::consistency::{Held, How};
 
-/// How long a guard may take to answer its orders.
+/// Timeout for a guard to acknowledge its orders.
 const BEGIN_MAX: Duration = Duration::from_secs(20);
 
-/// What a guard told and nobody has heard yet: it tells a handful of things in all.
+/// Queue length for unread messages. A guard sends only a handful in total.
 const TOLD_MAX: usize = 16;
 
-/// Where guards come from.
+/// Spawns guards.
 #[async_trait]
 pub trait Guards: fmt::Debug + Send + Sync + 'static {
-    /// A connection to a new one, which waits for its orders.
+    /// Returns a connection to a new guard, which waits for its orders.
     async fn start(&self) -> io::Result<UnixStream>;
 }
 
@@ -38,7 +38,7 @@ impl Guards for Apart {
     }
 }
 
-/// A guard that looks after a machine. When this is dropped, it ends what it does, as if the worker were gone.
+/// A handle to a VM's guard. Dropping it makes the guard clean up, as if the worker had died.
 #[derive(Debug)]
 pub(crate) struct Guard {
     writer: OwnedWriteHalf,
@@ -47,7 +47,7 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Gives a new guard its orders. Fails with the reason where it does not take them.
+    /// Starts a guard and sends its orders. Fails with the reason if it refuses them.
     pub(crate) async fn begin(config: &MachineConfig, orders: &Orders) -> Result<Self, String> {
         let begin = async {
             let (reader, mut writer) = config.host.guards.start().await?.into_split();
@@ -75,14 +75,13 @@ impl Guard {
         })
     }
 
-    /// Asks for something. Where nobody hears it, nobody tells anything either.
+    /// Sends a request. A write error is ignored, because `told` detects a dead guard.
     pub(crate) async fn ask(&mut self, ask: Ask) {
         self.rescue.asked(ask);
         let _ = wire::write(&mut self.writer, &ask).await;
     }
 
-    /// What the guard tells next; none: it is gone, and this process has done the rest of its work, as far as it could. Each thing becomes a line in the log of the
-    /// attempt. Nothing is lost when the future is dropped.
+    /// Returns and logs the guard's next message. `None` means that the guard is gone and this process has tried its cleanup. Cancel safe.
     pub(crate) async fn told(&mut self) -> Option<Told> {
         let told = self.told.recv().await;
         match &told {
@@ -130,7 +129,7 @@ fn log_release(held: &Held) {
             thaw: Ok(thawed),
         } => tracing::info!(frozen, thawed, "the file systems of the guest were frozen and thawed"),
         How::Frozen { thaw: Err(why), .. } => tracing::warn!(why, "could not thaw the file systems of the guest"),
-        // The line that the guest was not held has said why.
+        // The earlier log line about the failed freeze gave the reason.
         How::Frozen { freeze: Err(_), .. } => {}
         How::Suspended => tracing::info!("the machine stood still, and goes on"),
         How::Free => tracing::info!("the guest was not held, as the item says"),

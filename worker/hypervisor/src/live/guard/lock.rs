@@ -1,11 +1,11 @@
-//! Which machines have a guard: each guard locks the folder that has the socket of its machine's backup.
+//! Shows which VMs have a guard. Each guard locks the directory that holds its backup socket.
 //!
-//! The kernel lets go of the lock when the guard is gone, however it went. All processes of a host see the same folder, whatever cluster, home or container they belong to.
-//! So a job of ours in a folder without a lock is a leftover, and nobody has to be asked whether its worker lives.
+//! The kernel releases the lock however the guard exits. All processes of a host see the same directory, whatever their cluster, home or container.
+//! So a job of ours in an unlocked directory is orphaned, and no worker needs a liveness check.
 //!
-//! Several machines without libvirt may have their QMP sockets in one folder. There each guard locks only one byte, which the name of the socket chooses.
+//! Several VMs without libvirt may have their QMP sockets in one directory. There each guard locks only one byte, derived from the socket's name.
 //!
-//! ◆ Whoever cannot open the folder cannot pretend to be a guard. libvirt opens the folders of its machines to the group of QEMU alone.
+//! ◆ A process that cannot open the directory cannot pose as a guard. libvirt opens the directories of its VMs only to QEMU's group.
 
 use std::fs::File;
 use std::io;
@@ -34,23 +34,23 @@ fn try_lock(folder: &Path, operation: FlockOperation) -> io::Result<Option<File>
 }
 
 impl Lock {
-    /// Takes that of a whole folder; none: somebody else has it.
+    /// Locks a whole directory. `None` if another process holds the lock.
     pub fn take(folder: &Path) -> io::Result<Option<Self>> {
         let taken = try_lock(folder, FlockOperation::NonBlockingLockExclusive)?;
         Ok(taken.map(|folder| Self { _folder: folder }))
     }
 }
 
-/// What the guard of a machine locks.
+/// The directory, or the byte of it, that a VM's guard locks.
 #[derive(Debug, Clone)]
 pub struct Place {
     folder: PathBuf,
-    /// None: all of the folder.
+    /// `None` locks the whole directory.
     byte: Option<RangeInclusive<i64>>,
 }
 
 impl Place {
-    /// That of the machine whose backup has this socket. `qmp` is the socket of a machine that may share its folder with others.
+    /// The lock for the backup at `socket`. `qmp` is given for a VM that may share its directory with others.
     pub fn of(socket: &Path, qmp: Option<&Path>) -> Self {
         Self {
             folder: socket.parent().unwrap_or(Path::new("/")).to_owned(),
@@ -62,9 +62,9 @@ impl Place {
         &self.folder
     }
 
-    /// Takes the lock; none: another guard has it, or is taking one in this folder at the moment.
+    /// Takes the lock. `None` if another guard holds it, or is just taking a lock in this directory.
     pub fn take(&self) -> io::Result<Option<Lock>> {
-        // ◆ Only one guard at a time looks and locks. One of an earlier version has the whole folder for as long as it lives.
+        // ◆ The directory lock serialises the check and the byte lock. A guard of an earlier version holds it for its whole life.
         let Some(whole) = Lock::take(&self.folder)? else {
             return Ok(None);
         };
@@ -75,17 +75,17 @@ impl Place {
         if byte_locks::is_locked(&folder, byte)? {
             return Ok(None);
         }
-        // Nobody can open a folder for writing, so there are only locks that bear others. The look before keeps these out.
+        // A directory cannot be opened for writing, so only shared locks are possible. The check above makes them exclusive.
         match byte_locks::lock(&folder, byte, Beside::Shared) {
             Ok(true) => Ok(Some(Lock { _folder: folder })),
-            // This file system locks no bytes of folders.
+            // This file system has no byte-range locks on directories.
             Ok(false) | Err(_) => Ok(Some(whole)),
         }
     }
 
-    /// Whether a guard has the lock. While a guard takes one in this folder, this may be said of its neighbours, too.
+    /// Whether a guard holds the lock. May give a false positive while another guard takes a lock in this directory.
     pub fn is_locked(&self) -> io::Result<bool> {
-        // Those who look do not stop each other.
+        // Use a shared lock, so that concurrent checks do not block each other.
         if try_lock(&self.folder, FlockOperation::NonBlockingLockShared)?.is_none() {
             return Ok(true);
         }
@@ -96,7 +96,7 @@ impl Place {
     }
 }
 
-/// The byte that stands for a machine in a folder.
+/// The byte that represents a VM in a shared directory.
 fn byte_of(qmp: &Path) -> RangeInclusive<i64> {
     let name = qmp.file_name().unwrap_or_default();
     let hash = manifest::hash(name.as_encoded_bytes());

@@ -1,10 +1,10 @@
-//! Who looks after a machine while it is backed up.
+//! The guard: a separate process that supervises a VM during its backup.
 //!
-//! A guest that nobody thaws, or that pauses because of us, is worse than no backup. So the process that reads disks does neither freeze nor begin anything: it asks
-//! a guard, which outlives it. When the worker is gone, however it went, its connection closes, and the guard thaws, ends the job and leaves.
+//! A guest left frozen or paused is worse than no backup. So the process that reads disks leaves freezing and starting the job to a guard,
+//! which outlives it. However the worker exits, its connection closes. The guard then thaws the guest, ends the job and exits.
 //!
-//! `steps` (pure) decides, `process` acts, `client` is the worker's end of their socket, and `wire` what passes through it. `lock` tells which machines have a guard, and
-//! `rescue` is what a worker does when its guard dies.
+//! `steps` (pure) decides and `process` acts. `client` is the worker's end of the socket, and `wire` has the messages.
+//! `lock` shows which VMs have a guard, and `rescue` is the worker's cleanup when its guard dies.
 
 pub mod client;
 pub mod lock;

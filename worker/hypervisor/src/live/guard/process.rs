@@ -1,4 +1,4 @@
-//! The guard of one machine at work: it hears what happens, asks [`steps`](super::steps) what follows, and does that.
+//! The guard's event loop: feeds events to [`steps`](super::steps) and executes the resulting actions.
 
 use std::fs::DirEntry;
 use std::io;
@@ -26,27 +26,25 @@ use crate::live::name::is_scratch_of;
 use crate::live::xml::Element;
 use crate::live::{LiveError, hooks};
 
-/// How often time is told to pass.
 const TICK: Duration = Duration::from_millis(100);
-/// Pause before a look that failed is tried again.
+/// Pause before a failed poll is retried.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Events that wait: each action has one, and a worker asks for six things at most.
+/// Event queue length. Each action yields one event, and a worker causes at most six.
 const EVENTS_MAX: usize = 16;
-/// How long a worker may take to hear something.
+/// Timeout for sending a message to the worker.
 const TELL_MAX: Duration = Duration::from_secs(5);
-/// How long it may take to give its orders: it has them ready.
+/// Timeout for receiving the orders, which the worker has ready.
 const ORDERS_MAX: Duration = Duration::from_secs(20);
-/// How long the guard of the last backup may take to leave: it looks at the machine once more.
+/// How long to wait for the previous backup's guard, which polls the VM once more before it exits.
 const LOCK_MAX: Duration = Duration::from_secs(5);
-/// How often whose a job is is asked, before one without a known socket counts as another's.
+/// Queries of a job's owner before a job without a known socket counts as foreign.
 const ASKED_MAX: u32 = 3;
-/// How long a freeze may take. On Linux it has no limit of its own, and guests short of memory took hours.
+/// Freeze timeout. Linux has none of its own, and guests short of memory took hours.
 const FREEZE_MAX: Duration = Duration::from_secs(10);
-/// The same on Windows. Its agent first waits for all VSS writers, and then up to 60 seconds more. The guest's writes go on meanwhile.
+/// Freeze timeout on Windows. Its agent waits for all VSS writers, and then up to 60 seconds more. The guest keeps writing meanwhile.
 const FREEZE_WINDOWS_MAX: Duration = Duration::from_secs(120);
 
-/// Looks after a machine for the worker at the other end of `stream`, until there is nothing left to look after. When `stop` is cancelled, the backup ends early,
-/// and all else is done first.
+/// Supervises a VM for the worker at the other end of `stream`, until cleanup is done. Cancelling `stop` ends the backup early, with full cleanup.
 pub async fn run(
     stream: UnixStream,
     libvirt: Option<Arc<dyn Hypervisor>>,
@@ -87,7 +85,7 @@ pub async fn run(
     Ok(())
 }
 
-/// The lock of the machine, and the order for the hypervisor.
+/// The VM's lock, and the backup XML for the hypervisor.
 type Begun = (Lock, Element);
 
 async fn begin(orders: &Orders) -> Result<Begun, String> {
@@ -112,7 +110,7 @@ async fn begin(orders: &Orders) -> Result<Begun, String> {
     Ok((lock, backup))
 }
 
-/// Removes scratch files of jobs of the machine that ended with their host or their hypervisor. ◆ Whoever has the lock knows that no job uses them.
+/// Removes the VM's scratch files that a host or hypervisor crash left behind. ◆ Holding the lock proves that no job uses them.
 fn remove_leftovers(folder: &Path, machine: MachineId) {
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let is_ours = |file: &DirEntry| {
@@ -124,7 +122,7 @@ fn remove_leftovers(folder: &Path, machine: MachineId) {
         let path = file.path();
         match std::fs::remove_file(&path) {
             Ok(()) => tracing::info!(file = %path.display(), "removed a scratch file that nobody uses"),
-            // The folder may belong to QEMU alone. Then its backups leave empty files, which take no space.
+            // The directory may be writable only by QEMU. Its backups then leave empty files, which take no space.
             Err(_) if file.metadata().is_ok_and(|found| found.len() == 0) => {}
             Err(error) => tracing::warn!(
                 file = %path.display(),
@@ -136,7 +134,7 @@ fn remove_leftovers(folder: &Path, machine: MachineId) {
 }
 
 async fn listen(mut reader: BufReader<OwnedReadHalf>, events: mpsc::Sender<Event>) {
-    // A worker that makes no sense is as good as gone.
+    // Treat a malformed message like a dead worker.
     while let Ok(Some(ask)) = wire::read::<Ask>(&mut reader).await {
         if events.send(ask.into()).await.is_err() {
             return;
@@ -145,11 +143,10 @@ async fn listen(mut reader: BufReader<OwnedReadHalf>, events: mpsc::Sender<Event
     let _ = events.send(Event::Gone).await;
 }
 
-/// What is free beside the scratch files, and when that was said.
+/// Free scratch space in bytes, and when it was measured.
 type Free = Mutex<(u64, Instant)>;
 
-/// Asks every second how much is free in a folder, for as long as somebody wants to know. A thread of its own does it: with a storage that does not answer it
-/// hangs, and nothing else may.
+/// Polls a directory's free space every second until the result is dropped. It has its own thread, because the call hangs on unresponsive storage.
 fn watch(folder: &Path) -> Arc<Free> {
     let free = Arc::new(Mutex::new((u64::MAX, Instant::now())));
     let (wanted, folder) = (Arc::downgrade(&free), folder.to_owned());
@@ -183,13 +180,13 @@ impl Guard {
         stop: CancellationToken,
     ) {
         let begun = Instant::now();
-        // By then a worker counts as gone that was told to go.
+        // After this deadline, a worker that was told to disconnect counts as gone.
         let mut leave_at: Option<Instant> = None;
         loop {
             let event = tokio::select! {
                 Some(event) = heard.recv() => event,
                 () = stop.cancelled(), if leave_at.is_none() => {
-                    // The worker takes this for the end of the guard, closes its connections to the job, and goes.
+                    // The worker takes this for the guard's exit. It closes its connections to the job and disconnects.
                     let _ = writer.shutdown().await;
                     leave_at = Some(Instant::now() + HANG_UP_MAX);
                     Event::Time
@@ -258,7 +255,7 @@ impl Guard {
     async fn hold(&self) -> Result<u32, NotHeld> {
         let machine = self.orders.machine;
         let hold = self.orders.order.hold;
-        // ◆ Whoever was asked is let go again and again. So nobody is asked who cannot hear it, or whom somebody else holds.
+        // ◆ Any freeze or pause request leads to repeated releases. So send none without an agent, or if another program holds the guest.
         let unasked = |why: &str| NotHeld {
             why: why.to_owned(),
             is_doubtful: false,
@@ -288,21 +285,21 @@ impl Guard {
             Hold::Nothing => Ok(0),
         };
         held.map_err(|error| NotHeld {
-            // A refusal is an answer. After anything else it may come all the same.
+            // Only a refusal is definite. After any other error the request may still take effect.
             is_doubtful: !matches!(error, HypervisorError::Refused { .. }),
             was_asked: true,
             why: chain(&error),
         })
     }
 
-    /// Whether a guest agent may answer. If the hypervisor does not say it now, one may.
+    /// Whether a guest agent may answer. Assumes so if the hypervisor does not reply.
     async fn has_agent(&self) -> bool {
         let definition = self.hypervisor.domain(self.orders.machine).await;
         let domain = definition.ok().and_then(|definition| Domain::of(&definition).ok());
         domain.is_none_or(|domain| domain.has_agent)
     }
 
-    /// Looks until the hypervisor answers: nothing can be decided without it.
+    /// Polls until the hypervisor answers, because no decision is possible without it.
     async fn look(&self) -> Event {
         loop {
             match self.try_look().await {
@@ -329,7 +326,7 @@ impl Guard {
         Ok((self.hypervisor.state(self.orders.machine).await?, job))
     }
 
-    /// ◆ A job whose socket the hypervisor did not tell may still be ours, and would go on without a guard. So it is asked again before the job counts as another's.
+    /// ◆ A job with an unknown socket may still be ours, and would run without a guard. So retry before treating it as foreign.
     async fn whose(&self) -> Result<Whose, HypervisorError> {
         for _ in 0..ASKED_MAX {
             match self.hypervisor.job(self.orders.machine).await {
@@ -344,7 +341,7 @@ impl Guard {
     }
 }
 
-/// Lets a guest go. Answers how many file systems were held until then; one machine that stood still counts as one.
+/// Thaws or resumes a guest. Returns how many file systems were still frozen; a paused VM counts as one.
 pub(super) async fn let_go(
     hypervisor: &dyn Hypervisor,
     machine: MachineId,
@@ -354,7 +351,7 @@ pub(super) async fn let_go(
         Hold::Freeze => hypervisor.thaw(machine).await,
         Hold::Suspend => match hypervisor.resume(machine).await {
             Ok(()) => Ok(1),
-            // One that runs cannot be resumed.
+            // Resuming fails if the VM is already running.
             Err(_) if hypervisor.state(machine).await? == State::Running => Ok(0),
             Err(error) => Err(error),
         },
@@ -362,7 +359,7 @@ pub(super) async fn let_go(
     }
 }
 
-/// Whoever does not hear it is gone, which another task notices.
+/// Ignores errors, because `listen` detects a dead worker.
 async fn tell(writer: &mut OwnedWriteHalf, told: &Told) {
     let _ = tokio::time::timeout(TELL_MAX, wire::write(writer, told)).await;
 }

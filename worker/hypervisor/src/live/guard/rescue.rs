@@ -1,4 +1,4 @@
-//! What a worker does for a machine whose guard has died: the rest of its work. So a guest stays held, or with a job, only if both are killed.
+//! The worker finishes the cleanup when a guard dies. So a guest stays frozen, paused or with a job only if both processes are killed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,17 @@ use super::wire::{Ask, Orders};
 use crate::live::hypervisor::{Hypervisor, State};
 use crate::live::janitor;
 
-/// How long all of it may take. The next backup of the machine tries again.
+/// Timeout of the whole rescue. The VM's next backup tries again.
 const RESCUE_MAX: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often the guest is let go: what the guard had begun may come a moment later.
+/// Number of release attempts. The guard's freeze or pause may take effect late.
 const TRIES: u32 = 3;
 
-/// What a guard has not done yet.
+/// Tracks the cleanup that a guard has not done yet.
 #[derive(Debug)]
 pub(super) struct Rescue {
     hypervisor: Arc<dyn Hypervisor>,
     machine: MachineId,
-    /// What the guard has locked.
     place: Place,
     hold: Hold,
     is_held: bool,
@@ -40,7 +39,7 @@ impl Rescue {
             machine: orders.machine,
             place: orders.place(),
             hold: match orders.order.at_begin {
-                // Whoever paused it has a reason.
+                // The VM was already paused, so leave it paused.
                 State::Paused(_) => Hold::Nothing,
                 _ => orders.order.hold,
             },
@@ -50,7 +49,6 @@ impl Rescue {
         }
     }
 
-    /// The guard is asked for something.
     pub(super) fn asked(&mut self, ask: Ask) {
         match ask {
             Ask::Hold => self.is_held = self.hold != Hold::Nothing,
@@ -60,7 +58,6 @@ impl Rescue {
         }
     }
 
-    /// The guard has told something.
     pub(super) fn told(&mut self, told: &Told) {
         match told {
             Told::GoesOn | Told::Released(_) => self.is_held = false,
@@ -69,7 +66,7 @@ impl Rescue {
         }
     }
 
-    /// Does what the guard has left, after its connection was closed. It does nothing twice, so it can be dropped and called again.
+    /// Finishes the guard's cleanup after its connection has closed. Idempotent, so the future can be dropped and called again.
     ///
     /// ◆ The job ends only when no connection to it is open: see `steps`.
     pub(super) async fn run(&mut self) {
@@ -79,7 +76,7 @@ impl Rescue {
         }
         let machine = self.machine;
         let rescued = async {
-            // One that was told to stop closes its connection first, and then does all of this itself.
+            // A guard that was told to stop closes its connection first, and then cleans up itself.
             while matches!(self.place.is_locked(), Ok(true)) {
                 tokio::time::sleep(PAUSE).await;
             }

@@ -1,14 +1,14 @@
-//! What a guard does next. Pure: it is told what happened and when, and answers what to do.
+//! The guard's state machine. Pure: it takes timed events and returns actions.
 //!
-//! Two things go on side by side: the guest is held and let go (`Grip`), and the job begins, runs and ends (`Work`). What always holds:
+//! Two states advance in parallel: the guest's freeze or pause (`Grip`), and the backup job (`Work`). The invariants:
 //!
-//! 1. After a freeze was tried, a thaw follows, also if the freeze failed: a late one can still come. It is tried until it succeeds, or the machine is off.
+//! 1. A thaw follows every freeze attempt, because even a failed freeze can take effect late. The thaw repeats until it succeeds or the VM is off.
 //!    No freeze is tried on a guest that another program has frozen, so that freeze stays.
-//! 2. A guest is held for [`HOLD_MAX`] at most, whoever is slow.
-//! 3. A job ends only after the worker has hung up, is gone, or did not react. QEMU has died when its server was stopped under a client.
-//! 4. Only our own job is ended, and only after a look has said that it is ours.
-//! 5. A machine that paused because of the job is resumed, and only after the job has gone.
-//! 6. After the first hook the last one runs, whatever was between them.
+//! 2. A guest stays frozen or paused for at most [`HOLD_MAX`], whichever party is slow.
+//! 3. A job ends only after the worker has disconnected, died or timed out. QEMU has crashed when its NBD server was stopped with a client connected.
+//! 4. Only our own job is ended, and only after a poll has confirmed that it is ours.
+//! 5. A VM that paused because of the job is resumed, but only after the job has ended.
+//! 6. If the `before` hook ran, the `after` hook always runs.
 
 use std::time::Duration;
 
@@ -19,147 +19,135 @@ use crate::live::hypervisor::State;
 use crate::live::room::{self, Bounds, End};
 pub use crate::port::guest::Hold;
 
-/// How long a guest is held at most. Windows lets go by itself after so long.
+/// Longest freeze or pause of a guest. Windows thaws by itself after this time.
 pub const HOLD_MAX: Duration = Duration::from_secs(10);
-/// How long the worker may take to hang up. A guest that waits for a full scratch file waits no longer than this.
+/// Timeout for the worker to disconnect. It also bounds a guest's wait on a full scratch file.
 pub const HANG_UP_MAX: Duration = Duration::from_secs(5);
-/// How often a running job is looked at.
+/// Poll interval for a running job.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often one that was told to end is looked at, at first: it ends within half a second, and who reads waits for that.
+/// Poll interval just after an abort. The job ends within half a second, and the reader waits for that.
 const LOOK_AT_END: Duration = Duration::from_millis(250);
-/// For how long.
+/// How long `LOOK_AT_END` applies.
 const SOON: Duration = Duration::from_secs(2);
-/// When a job that was told to end is told again.
+/// Delay before an abort is repeated.
 const ABORT_AGAIN: Duration = Duration::from_secs(30);
-/// The longest pause between two tries to let go.
+/// Maximum backoff between release attempts.
 const LET_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// How often a guest is let go of that is perhaps not held.
+/// Release attempts for a guest that may not be frozen or paused at all.
 const DOUBTFUL_TRIES: u32 = 3;
-/// How often a machine is resumed that pauses again at once.
+/// Resume attempts for a VM that pauses again at once.
 const RESUMES_MAX: u32 = 30;
-/// How long a job may still appear whose beginning has failed, as far as was known.
+/// How long a job may still appear after its start was reported as failed.
 const UNSURE: Duration = Duration::from_secs(10);
 
-/// What a guard is to do, for all of its life.
+/// The fixed parameters of a guard's state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// How the guest is held.
     pub hold: Hold,
-    /// Whether there are hooks, and whether the backup goes on without them. None: there are none.
+    /// Whether the backup continues after a failed hook. `None` if there are no hooks.
     pub hook_may_fail: Option<bool>,
-    /// What the machine did before anything was asked of it.
+    /// The VM's state before the guard acted.
     pub at_begin: State,
-    /// What the job is held to.
     pub bounds: Bounds,
 }
 
-/// Whose a machine's job is.
+/// The owner of a VM's current job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Whose {
-    /// There is none.
     Nobodys,
-    /// The one that this guard began.
     Ours,
-    /// Another one.
     Others,
 }
 
-/// Why a guest was not held.
+/// Why a freeze or pause failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotHeld {
-    /// Why.
     pub why: String,
-    /// Whether it may be held all the same: nobody answered in time.
+    /// The request timed out, so it may still take effect.
     pub is_doubtful: bool,
-    /// Whether anybody was asked to hold it.
+    /// A request was sent at all.
     pub was_asked: bool,
 }
 
-/// What happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The worker wants the guest held.
+    /// The worker asks to freeze or pause the guest.
     Hold,
-    /// The worker wants the job to begin.
+    /// The worker asks to start the job.
     Begin,
-    /// The worker wants the guest let go.
+    /// The worker asks to thaw or resume the guest.
     Release,
     /// The worker has closed its connections to the job, as it was told.
     HungUp,
     /// The worker has read everything or gives up, and has closed its connections.
     End,
-    /// The worker is gone.
     Gone,
-    /// A hook has ended.
+    /// A hook has finished.
     Hooked(Result<(), String>),
-    /// The guest is held, with so many file systems; or it is not.
+    /// The result of the freeze or pause, with the number of file systems.
     Held(Result<u32, NotHeld>),
-    /// The guest was let go, with so many file systems; or that failed.
+    /// The result of the thaw or resume, with the number of file systems.
     Let(Result<u32, String>),
-    /// The job has begun, as far as is known.
+    /// The reported result of starting the job. A job may exist despite an error.
     Begun(Result<(), String>),
-    /// What a look has shown.
+    /// The result of a poll.
     Looked {
-        /// The machine's state.
         state: State,
-        /// Its job.
         job: Whose,
-        /// Bytes free beside the scratch files, as said last.
+        /// Free scratch space in bytes, as last measured.
         free: u64,
-        /// How long ago that was said.
+        /// Age of that measurement.
         silent: Duration,
     },
-    /// A machine that paused because of the job goes on, or does not.
+    /// The result of resuming a VM that paused because of the job.
     Resumed(Result<(), String>),
-    /// Nothing but time has passed. It comes at least every second.
+    /// A timer tick, at least once per second.
     Time,
 }
 
-/// What is to be done. Each action but the last three is answered by an event.
+/// Each action except the last three is answered by an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Runs the hook that speaks to applications before the guest is held: [`Event::Hooked`].
+    /// Runs the `before` hook, which quiesces applications: [`Event::Hooked`].
     HookBefore,
-    /// Runs the one after: [`Event::Hooked`].
+    /// Runs the `after` hook: [`Event::Hooked`].
     HookAfter,
-    /// Holds the guest as ordered: [`Event::Held`].
+    /// Freezes or pauses the guest: [`Event::Held`].
     Hold,
-    /// Lets it go: [`Event::Let`].
+    /// Thaws or resumes the guest: [`Event::Let`].
     Let,
     /// Begins the job: [`Event::Begun`].
     Begin,
-    /// Looks at machine, job and scratch space: [`Event::Looked`].
+    /// Polls the VM, its job and the scratch space: [`Event::Looked`].
     Look,
     /// Resumes the machine: [`Event::Resumed`].
     Resume,
-    /// Asks the job to end. The next look shows whether it has.
+    /// Asks the job to end. The next poll shows whether it has.
     Abort,
-    /// Tells the worker.
+    /// Sends a message to the worker.
     Tell(Told),
-    /// There is nothing left to look after.
+    /// Exits, because all cleanup is done.
     Leave,
 }
 
-/// What a worker is told.
+/// A message from the guard to the worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Told {
-    /// The guest is held, or why not; the backup may begin all the same.
+    /// The result of the freeze or pause. The backup may begin even after an error.
     Held(Result<(), String>),
-    /// The hook failed, and the backup is not to go on without it.
+    /// A required hook failed, so the backup must stop.
     Hookless(String),
-    /// The job has begun, or why not.
     Begun(Result<(), String>),
-    /// The guest was let go, and the last hook runs.
+    /// The guest was released, and the `after` hook is running.
     GoesOn,
-    /// The guest was let go and the last hook has run, and what that means for the point.
+    /// The guest was released and the `after` hook has finished. The outcome determines the point's consistency.
     Released(Held),
-    /// The connections are to be closed now.
+    /// The worker must close its connections to the job now.
     HangUp(End),
-    /// The job has gone.
     Ended {
         /// Why it ended early, if it did.
         why: Option<End>,
-        /// Whether the machine had paused, and goes on again.
+        /// Whether the VM was resumed successfully; `None` if it had not paused.
         resumed: Option<bool>,
     },
 }
@@ -167,7 +155,7 @@ pub enum Told {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Grip {
     Unasked,
-    /// The first hook runs.
+    /// The `before` hook is running.
     Hooking,
     Taking,
     Held {
@@ -176,12 +164,12 @@ enum Grip {
     Letting {
         tries: u32,
     },
-    /// It could not be let go, and that is tried again.
+    /// The release failed and will be retried.
     Stuck {
         until: Duration,
         tries: u32,
     },
-    /// The last hook runs.
+    /// The `after` hook is running.
     Unhooking,
     Free,
 }
@@ -193,7 +181,7 @@ enum Work {
     Running {
         since: Duration,
     },
-    /// The worker is to hang up.
+    /// Waiting for the worker to disconnect.
     HangingUp {
         since: Duration,
     },
@@ -204,7 +192,7 @@ enum Work {
     Over,
 }
 
-/// A guard's memory.
+/// The state of a guard.
 #[derive(Debug)]
 pub struct Steps {
     order: Order,
@@ -217,9 +205,9 @@ pub struct Steps {
     /// The worker wants nothing more, or is gone.
     is_over: bool,
     has_hung_up: bool,
-    /// When the next look is due; none: one is under way.
+    /// When the next poll is due; `None` while one is in flight.
     look_at: Option<Duration>,
-    /// The look that is under way began before the job or the machine was changed, and may show how it was until then.
+    /// The poll in flight began before the job or the VM changed, so its result may be stale.
     is_look_old: bool,
     why: Option<End>,
     resumes: u32,
@@ -227,16 +215,15 @@ pub struct Steps {
     held: Option<Result<u32, NotHeld>>,
     let_go: Option<Result<u32, String>>,
     hooks: Option<Result<(), String>>,
-    /// The guest was still held when the job had begun.
+    /// The guest was still frozen or paused when the job had begun.
     has_begun_held: bool,
-    /// Until then a job may still appear.
+    /// Until this time, a job whose start failed may still appear.
     unsure_until: Duration,
     is_off: bool,
     has_left: bool,
 }
 
 impl Steps {
-    /// Nothing was done yet.
     pub fn new(order: Order) -> Self {
         Self {
             order,
@@ -262,7 +249,7 @@ impl Steps {
         }
     }
 
-    /// What to do after an event. `now` counts from any moment, and never goes back.
+    /// Returns the actions for an event. `now` is monotonic, with any origin.
     pub fn next(&mut self, event: Event, now: Duration) -> Vec<Action> {
         let mut actions = Vec::new();
         self.take(event, now, &mut actions);
@@ -285,7 +272,7 @@ impl Steps {
                 let told = done.as_ref().map(|_| ()).map_err(|not| not.why.clone());
                 actions.push(Action::Tell(Told::Held(told)));
                 self.grip = Grip::Held { since: now };
-                // What failed is let go of at once.
+                // Release at once after a failed freeze or pause.
                 self.release_asked |= done.is_err();
                 self.held = Some(done);
             }
@@ -299,7 +286,7 @@ impl Steps {
                 self.look_anew(now + LOOK);
                 self.work = match &done {
                     Ok(()) => Work::Running { since: now },
-                    // It may have begun all the same: looks tell.
+                    // The job may have begun despite the error. Polls will show that.
                     Err(_) => {
                         self.unsure_until = now + UNSURE;
                         Work::Ending { aborted: None }
@@ -313,7 +300,7 @@ impl Steps {
                 free,
                 silent,
             } => self.looked(state, job, (free, silent), now, actions),
-            // Whether it goes on, the next look shows: it may have paused again, or somebody else was faster.
+            // The next poll shows whether the VM runs. It may have paused again, or another program may have resumed it first.
             Event::Resumed(_) if self.work == Work::Resuming => {
                 self.work = Work::Ending { aborted: Some(now) };
                 self.look_anew(now + LOOK);
@@ -322,7 +309,7 @@ impl Steps {
         }
     }
 
-    /// Wants a look at how things are from now on.
+    /// Schedules a fresh poll, and marks one in flight as stale.
     fn look_anew(&mut self, due: Duration) {
         match self.look_at {
             Some(_) => self.look_at = Some(due),
@@ -354,7 +341,7 @@ impl Steps {
         }
     }
 
-    /// Begins to hold the guest; a machine that stands still needs nothing.
+    /// Starts the freeze or pause. An already paused VM needs neither.
     fn hold(&mut self, now: Duration, actions: &mut Vec<Action>) {
         if self.holds_nothing() {
             actions.push(Action::Tell(Told::Held(Ok(()))));
@@ -373,12 +360,12 @@ impl Steps {
     fn was_let(&mut self, done: Result<u32, String>, tries: u32, now: Duration, actions: &mut Vec<Action>) {
         let is_certain = matches!(self.held, Some(Ok(_)));
         let is_doubtful = matches!(&self.held, Some(Err(not)) if not.is_doubtful);
-        // A freeze that nobody answered may come between two thaws.
+        // A freeze that timed out may take effect between two thaws.
         let is_free = match &done {
             Ok(count) => *count > 0 || !is_doubtful || tries >= DOUBTFUL_TRIES,
             Err(_) => self.is_off || (!is_certain && !is_doubtful && tries >= DOUBTFUL_TRIES),
         };
-        // The first answer counts for the point: after a failure nobody knows how long the guest was held.
+        // Only the first result counts for the point, because after a failure the duration of the freeze is unknown.
         self.let_go.get_or_insert(done);
         if is_free {
             self.unhook(actions);
@@ -391,7 +378,7 @@ impl Steps {
         }
     }
 
-    /// The guest is not held any more. Applications hear of it, if they heard of the beginning.
+    /// Runs the `after` hook for a released guest, if the `before` hook ran.
     fn unhook(&mut self, actions: &mut Vec<Action>) {
         if self.hooks.is_some() {
             actions.extend([Action::Tell(Told::GoesOn), Action::HookAfter]);
@@ -428,7 +415,7 @@ impl Steps {
     ) {
         self.is_off = state == State::Off;
         if std::mem::take(&mut self.is_look_old) {
-            // ◆ It may have seen no job yet. A job that is taken for another's would go on without a guard.
+            // ◆ The stale poll may predate the job. A job that is mistaken for a foreign one would run without a guard.
             self.look_at = Some(now);
             return;
         }
@@ -480,7 +467,7 @@ impl Steps {
         }));
     }
 
-    /// Does one thing that is due; whether there was one.
+    /// Makes one transition that is due. Returns whether there was one.
     fn settle(&mut self, now: Duration, actions: &mut Vec<Action>) -> bool {
         self.settle_grip(now, actions) || self.settle_work(now, actions) || self.leave(actions)
     }
@@ -514,7 +501,7 @@ impl Steps {
     }
 
     fn settle_work(&mut self, now: Duration, actions: &mut Vec<Action>) -> bool {
-        // A guest that cannot be let go may be off.
+        // Also poll a guest whose release fails, because the VM may be off.
         let is_watched =
             matches!(self.work, Work::Running { .. } | Work::Ending { .. }) || matches!(self.grip, Grip::Stuck { .. });
         match self.work {

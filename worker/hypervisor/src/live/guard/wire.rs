@@ -1,6 +1,6 @@
-//! What a worker and a guard say to each other over their socket.
+//! The messages between a worker and its guard.
 //!
-//! The worker gives its orders first. The guard answers whether it looks after the machine. From then on the worker asks, and the guard tells.
+//! The worker sends its orders first, and the guard accepts or refuses them. Then the worker sends requests, and the guard sends notifications.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,15 +12,14 @@ use super::lock::Place;
 use super::steps::{Event, Order};
 pub use crate::detached::lines::{read, write};
 
-/// A hook of the item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HookOrder {
     pub name: String,
-    /// How long it may take, each time.
+    /// Timeout of each run.
     pub limit: Duration,
 }
 
-/// All that a guard has to know.
+/// The first message to a guard, with its whole configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Orders {
     pub machine: MachineId,
@@ -28,34 +27,33 @@ pub struct Orders {
     /// The mount points to freeze; none: all.
     pub mounts: Vec<String>,
     pub(crate) hook: Option<HookOrder>,
-    /// The longest that the freeze may take; none: it depends on the guest's system.
+    /// Freeze timeout. `None` chooses it by the guest's operating system.
     pub(crate) freeze_max: Option<Duration>,
-    /// The hypervisor's order to begin the job, as XML.
+    /// The backup XML that starts the job.
     pub backup: String,
-    /// The socket in that order, by which the job is known again.
+    /// The NBD socket in that XML, which identifies the job.
     pub socket: String,
-    /// Where the scratch files are.
+    /// The directory for scratch files.
     pub(crate) scratch: PathBuf,
     /// The QMP socket of a QEMU without libvirt.
     pub qmp: Option<PathBuf>,
 }
 
 impl Orders {
-    /// What the guard locks.
     pub(super) fn place(&self) -> Place {
         Place::of(Path::new(&self.socket), self.qmp.as_deref())
     }
 }
 
-/// What a worker asks for.
+/// A request from the worker to the guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
     Hold,
     Begin,
     Release,
-    /// The connections to the job are closed, as was told.
+    /// The worker has closed its connections to the job, as told.
     HungUp,
-    /// Nothing more is wanted, and the connections are closed.
+    /// The worker is done and has closed its connections.
     End,
 }
 

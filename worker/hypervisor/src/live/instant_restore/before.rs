@@ -1,7 +1,7 @@
-//! Finds out whose images are there already, before a machine gets its disks.
+//! Determines who owns the images that already exist at a new VM's disk paths.
 //!
-//! ◆ Images count as those of an earlier start only if at least one stands on this very point. Others may be whole by now. Without that one they are somebody's disks, and a
-//! restore that leaves them as they are has restored nothing.
+//! ◆ Images belong to an earlier start only if this very point backs at least one of them. The others may be complete by now.
+//! Otherwise they are unrelated disks, and a restore that kept them would restore nothing.
 
 use std::path::Path;
 
@@ -12,25 +12,24 @@ use crate::live::LiveError;
 use crate::live::domain::Domain;
 use crate::live::hypervisor::{Hypervisor, HypervisorError};
 
-/// What is where a new machine is to have an image.
+/// The file at the path of a new VM's image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
     Nothing,
-    /// An image that stands on this very point.
+    /// An overlay backed by this very point.
     Standing,
-    /// An image that stands on nothing.
+    /// An image without a backing file.
     Alone,
     /// Something else, or an image of another point.
     Other,
 }
 
-/// Who has such images.
+/// The VM that uses the existing images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum User {
     Nobody,
-    /// The machine that is wanted: somebody has started it from the same point before.
+    /// The requested VM, which was started from the same point before.
     Same(MachineId),
-    /// Another machine.
     Other,
 }
 
@@ -38,18 +37,18 @@ fn may_be_earlier(found: &[Found]) -> bool {
     found.contains(&Found::Standing) && !found.contains(&Found::Other)
 }
 
-/// Which image is in the way; none: the machine can have all of them.
+/// The index of the first conflicting image, if any.
 pub(super) fn taken(user: User, found: &[Found]) -> Option<usize> {
     let is_free = |found: &Found| match (found, user) {
         (Found::Nothing, _) | (_, User::Same(_)) => true,
-        // An earlier attempt has made it, and no guest has seen it.
+        // An earlier attempt created it, and no guest has used it.
         (Found::Standing, User::Nobody) => true,
         (Found::Standing, User::Other) | (Found::Alone | Found::Other, _) => false,
     };
     found.iter().position(|found| !is_free(found))
 }
 
-/// The user of images that a person gives to QEMU. A person knows them when all are there.
+/// The user of images for a manually started QEMU. The operator learns their paths only when all of them exist.
 pub(super) fn user_by_hand(machine: MachineId, found: &[Found]) -> User {
     match may_be_earlier(found) && found.iter().all(|found| *found == Found::Standing) {
         true => User::Same(machine),
@@ -57,7 +56,7 @@ pub(super) fn user_by_hand(machine: MachineId, found: &[Found]) -> User {
     }
 }
 
-/// The user of images, as libvirt knows it. `name` is that of the machine that is to have them.
+/// The user of the images according to libvirt. `name` is the requested VM's name.
 pub(super) async fn user(
     hypervisor: &dyn Hypervisor,
     name: &str,
@@ -79,8 +78,8 @@ pub(super) async fn user(
     Ok(user)
 }
 
-/// A machine that has one of these images, or the UUID that was drawn for theirs. ◆ Somebody may have put a snapshot above the images, and libvirt says what is below it only
-/// while the machine runs.
+/// Finds a VM that uses one of these images, or has the UUID chosen for them.
+/// ◆ The UUID matters because a snapshot may sit above the images, and libvirt reports the backing chain only while the VM runs.
 pub(super) async fn machine_with(
     hypervisor: &dyn Hypervisor,
     drawn: MachineId,

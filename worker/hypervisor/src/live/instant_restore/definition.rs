@@ -1,10 +1,9 @@
-//! What the definition of a machine says as long as its disks stand on a recovery point. Pure.
+//! Edits a VM's definition for the time in which a recovery point backs its disks. Pure.
 
 use super::overlay::RECONNECT;
 use crate::live::xml::{Element, Node};
 
-/// Has disks with these targets stand on what is served at a socket, under the same names. Where something cannot be read or written, the machine pauses. So a guest never
-/// notices that a server was away.
+/// Backs each of `targets` with the NBD export of the same name at `socket`. I/O errors pause the VM, so the guest never sees a server outage.
 pub(super) fn stand(domain: &mut Element, socket: &str, targets: &[&str]) {
     let devices = domain.child_mut("devices");
     for disk in devices.into_iter().flat_map(|devices| devices.children_mut("disk")) {
@@ -31,7 +30,7 @@ pub(super) fn stand(domain: &mut Element, socket: &str, targets: &[&str]) {
     }
 }
 
-/// Takes from a definition what stands on a socket. Returns whether anything did: libvirt does it itself when the data have been moved.
+/// Removes the backing stores served at `socket`. Returns whether there were any; libvirt normally removes them itself after streaming.
 pub(super) fn let_go(domain: &mut Element, socket: &str) -> bool {
     let stands = |disk: &Element| {
         let host = disk.at("backingStore/source/host");

@@ -1,8 +1,8 @@
-//! Machines that start at once. Each disk is an empty image above the disk of a recovery point, which a process of ours serves. While the guest works, QEMU moves the data
-//! into the image, until it needs nothing of ours any more.
+//! Instant recovery. Each disk is an empty overlay backed by an NBD export of the recovery point. While the guest runs, QEMU streams the data
+//! into the overlay, until it no longer depends on Tresor.
 //!
-//! `plan` decides what is done next, by what is there. `overlay` writes the images, and `definition` tells libvirt what they stand on. `before` finds out whose images are there
-//! already. [`Moving`] does it.
+//! `plan` chooses the next step from the current state, and [`Moving`] executes it. `overlay` writes the images, and `definition` names their
+//! backing stores for libvirt. `before` determines who owns existing images.
 
 mod before;
 mod definition;
@@ -38,73 +38,72 @@ use before::{Found, User};
 pub use plan::Step;
 use plan::{Image, Seen};
 
-/// How often to ask libvirt about the machine, and how often to look at its images.
+/// Poll intervals for libvirt and for the image files.
 const LOOK: Duration = Duration::from_secs(5);
 const GLANCE: Duration = Duration::from_millis(300);
-/// How long after an I/O error a machine that was resumed may go on until it counts as one that runs.
+/// How long a resumed VM must run without another I/O error to count as recovered.
 const RESUMED: Duration = Duration::from_secs(60);
-/// How long to wait before QEMU is asked again to move data that it did not move.
+/// Delay before streaming is requested again.
 const AGAIN: Duration = Duration::from_secs(10);
-/// How often QEMU is asked to write all that it has in memory, until the rest counts as lost.
+/// Flush attempts before unwritten data count as lost.
 const FLUSHES: u32 = 4;
-/// The file with what outlives the worker, in the folder of the process that serves the point.
+/// The state file that outlives the worker, in the directory of the process that serves the point.
 pub const NOTES: &str = "machine";
 /// Bytes of a point's id in the name of its socket.
 const POINT_BYTES: usize = 8;
 
-/// An image of a machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Overlay {
     /// The disk's name in the point, and its target in the machine.
     disk: String,
     path: PathBuf,
     size: u64,
-    /// What it stands on, as QEMU calls that.
+    /// The backing file name in QEMU's syntax.
     below: String,
-    /// It needs that no more.
+    /// The image no longer needs its backing file.
     is_whole: bool,
-    /// It was there before. So a guest may have written to it, whoever started that.
+    /// The image existed before, so a guest may have written to it, whoever started that guest.
     #[serde(default)]
     was_there: bool,
 }
 
-/// What outlives the worker.
+/// The persistent state of an instant recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Notes {
     machine: MachineId,
     name: String,
     socket: PathBuf,
     images: Vec<Overlay>,
-    /// Everything was made, and a guest may have seen it.
+    /// The images and the VM were created, so a guest may have used them.
     is_prepared: bool,
-    /// The number of the file system that has the images.
+    /// The device number of the file system that has the images.
     device: u64,
     has_started: bool,
-    /// A person runs QEMU, and no libvirt.
+    /// The operator runs QEMU without libvirt.
     is_by_hand: bool,
-    /// The machine stands still for a moment, because we want that.
+    /// Tresor has paused the VM briefly for a flush.
     is_flushing: bool,
-    /// Another process serves the point than when QEMU began.
+    /// The point's NBD server was replaced since QEMU started.
     has_new_server: bool,
 }
 
-/// A machine that runs on a recovery point, until it needs that no more.
+/// Drives a VM that runs on a recovery point until its disks are self-contained.
 pub struct Moving {
     hypervisor: Arc<dyn Hypervisor>,
     file: PathBuf,
     notes: Notes,
     seen: Vec<Image>,
-    /// The most bytes of each image that QEMU was seen to have moved. If it begins again, it soon passes what is in the image already.
+    /// The highest streaming progress seen for each image, in bytes. A restarted job quickly skips the data that the image already has.
     moved: Vec<u64>,
     /// When the machine was resumed after I/O errors, first and last.
     resumed: Option<(Instant, Instant)>,
     asked: Option<Instant>,
-    /// How often QEMU was made to write its images while one of them stayed unwritten.
+    /// Consecutive flushes after which an image stayed unwritten.
     flushes: u32,
 }
 
-/// Looks whether a machine can start at once with disks of this format in a folder. A plan of the restore asks so, too. Answers the socket there at which the point is
-/// served to the machine. ◆ It has the point's name, so an image never stands on another point than before.
+/// Checks that instant recovery is possible with this format and directory, also for a restore plan. Returns the socket that serves the point.
+/// ◆ The socket is named after the point, so an overlay is never backed by a different point.
 pub fn place(folder: &Path, format: Option<DiskFormat>, point: PointId) -> Result<PathBuf, LiveError> {
     if format != Some(DiskFormat::Qcow2) {
         return Err(LiveError::NotQcow2);
@@ -113,7 +112,7 @@ pub fn place(folder: &Path, format: Option<DiskFormat>, point: PointId) -> Resul
     name::socket_in(folder, &name).ok_or_else(|| LiveError::LongPath(folder.to_owned()))
 }
 
-/// Looks at the image of a disk.
+/// Runs a blocking inspection of a disk's image.
 async fn look_at<T: Send + 'static>(
     (disk, path): (&str, &Path),
     look: impl FnOnce(&Path) -> Result<T, SourceError> + Send + 'static,
@@ -131,7 +130,7 @@ async fn stands_on(disk: &str, path: &Path) -> Result<Option<Below>, LiveError> 
 }
 
 impl Moving {
-    /// Goes on with what an earlier attempt has noted; none: there was none.
+    /// Loads the state that an earlier attempt saved, if any.
     pub async fn load(file: &Path, hypervisor: Arc<dyn Hypervisor>) -> Result<Option<Self>, WorkerError> {
         let path = file.to_owned();
         let Some(text) = blocking(move || crate::files::read(&path)).await? else {
@@ -141,8 +140,7 @@ impl Moving {
         Ok(Some(Self::new(file, hypervisor, notes)))
     }
 
-    /// Goes on with what another job has noted of the machine with this name, whose disks stand on what is served at a socket. None: the notes are of another machine. By
-    /// hand a machine has no name.
+    /// Takes over another job's state if it has the same VM name and socket. A manually started VM has no name, so only its socket is compared.
     pub fn inherit(mut self, file: &Path, (name, socket): (&str, &Path)) -> Option<Self> {
         let is_same = self.notes.socket == socket && (self.notes.is_by_hand || self.notes.name == name);
         file.clone_into(&mut self.file);
@@ -162,8 +160,8 @@ impl Moving {
         }
     }
 
-    /// Plans the images of a machine. What is in their way is an error, except images of an earlier start from the same point: a guest may have written to them, and
-    /// they stay. `by_hand`: a person starts this machine, and libvirt has nothing to do with it.
+    /// Plans a VM's images. Existing files are an error, except images of an earlier start from the same point, which may hold guest writes and stay.
+    /// `by_hand` is set if the operator starts the VM without libvirt.
     pub async fn plan(
         file: &Path,
         hypervisor: Arc<dyn Hypervisor>,
@@ -231,24 +229,23 @@ impl Moving {
         Ok(())
     }
 
-    /// Makes what was planned known to later attempts.
+    /// Saves the state for later attempts.
     pub fn save(&self) -> Result<(), WorkerError> {
         let notes =
             serde_json::to_vec(&self.notes).map_err(|error| crate::files::damaged(&self.file, error.to_string()))?;
         Ok(crate::files::replace(&self.file, &notes)?)
     }
 
-    /// Its UUID.
     pub fn machine(&self) -> MachineId {
         self.notes.machine
     }
 
-    /// Whether a guest may have seen the images.
+    /// Whether a guest may have used the images.
     pub fn is_prepared(&self) -> bool {
         self.notes.is_prepared
     }
 
-    /// Notes that everything was made, for a machine with this UUID.
+    /// Records that the images and the VM with this UUID were created.
     pub fn prepared(&mut self, machine: MachineId) -> Result<(), WorkerError> {
         self.notes.machine = machine;
         self.notes.is_prepared = true;
@@ -256,15 +253,15 @@ impl Moving {
         self.save()
     }
 
-    /// Whether all of its disks are known to be complete. Then the attempt that found this did not come to its end.
+    /// Whether all disks are known to be complete. In loaded state, this means that an earlier attempt was interrupted just before its end.
     pub fn is_complete(&self) -> bool {
         self.notes.is_prepared && self.notes.images.iter().all(|image| image.is_whole)
     }
 
-    /// Removes images that no guest has seen. Answers whether it did.
+    /// Removes images that no guest has used. Returns whether it did.
     ///
-    /// ◆ Whoever made the machine may have been killed before that was noted, and a person may have started it since. So the hypervisor is asked first. If a machine has
-    /// an image, all of them stay, and the notes say so from now on.
+    /// ◆ An attempt may have been killed after defining the VM but before recording that, and an operator may have started the VM since.
+    /// So the hypervisor is asked first. If a VM uses any image, all images stay, and the state records that.
     pub async fn abandon(&mut self) -> Result<bool, WorkerError> {
         if self.notes.is_prepared {
             return Ok(false);
@@ -292,7 +289,7 @@ impl Moving {
             .collect()
     }
 
-    /// Makes the images that are not there.
+    /// Creates the missing overlays.
     pub async fn make_images(&self, reader: &Arc<VaultReader>, disks: &[Placed<'_>]) -> Result<(), WorkerError> {
         for (image, placed) in self.notes.images.iter().zip(disks) {
             if stands_on(&image.disk, &image.path).await?.is_some() {
@@ -310,19 +307,19 @@ impl Moving {
         Ok(())
     }
 
-    /// Has a definition say what the disks stand on.
+    /// Adds the disks' backing stores to a definition.
     pub(crate) fn stand(&self, definition: &mut Element) {
         let targets: Vec<&str> = self.notes.images.iter().map(|image| image.disk.as_str()).collect();
         definition::stand(definition, &self.notes.socket.to_string_lossy(), &targets);
     }
 
-    /// Another process serves the point than before. A machine that is being started may have connected to the old one. If the machine is off, the next look takes this back.
+    /// Records that the point has a new server. A starting VM may have connected to the old one. The next poll clears this if the VM is off.
     pub fn serves_anew(&mut self) -> Result<(), WorkerError> {
         self.notes.has_new_server = true;
         self.save()
     }
 
-    /// The images, for whoever starts QEMU with them.
+    /// The images, for an operator who starts QEMU manually.
     pub fn served(&self) -> Vec<ServedDisk> {
         let image = |image: &Overlay| ServedDisk {
             name: image.disk.clone(),
@@ -332,17 +329,16 @@ impl Moving {
         self.notes.images.iter().map(image).collect()
     }
 
-    /// Bytes of all disks that were moved at the last look. This number never falls.
+    /// Bytes streamed for all disks at the last poll. Never decreases.
     pub fn done(&self) -> u64 {
         self.moved.iter().sum()
     }
 
-    /// Bytes of all disks.
     pub fn total(&self) -> u64 {
         self.notes.images.iter().map(|image| image.size).sum()
     }
 
-    /// Looks what is there, and decides what is to be done.
+    /// Polls the VM and its images, and chooses the next step.
     pub async fn next(&mut self) -> Result<Step, WorkerError> {
         let machine = self.notes.machine;
         let is_defined = self
@@ -353,7 +349,7 @@ impl Moving {
             .contains(&machine);
         let state = self.hypervisor.state(machine).await.map_err(LiveError::from)?;
         if self.notes.is_flushing {
-            // An earlier attempt may have ended between the two halves.
+            // An earlier attempt may have ended between the flush's pause and resume.
             if matches!(state, State::Paused(_)) {
                 self.hypervisor.resume(machine).await.map_err(LiveError::from)?;
             }
@@ -362,13 +358,13 @@ impl Moving {
         }
         if state == State::Off {
             if self.notes.has_new_server {
-                // Its next QEMU connects to the present one.
+                // The VM's next QEMU connects to the current server.
                 self.notes.has_new_server = false;
                 self.save()?;
             }
         } else if !self.notes.has_started {
             self.notes.has_started = !plan::is_starting(&state);
-            // A person may have been faster than us.
+            // An operator may have started the VM first.
             let machine = self.notes.machine;
             self.prepared(machine)?;
         }
@@ -396,7 +392,7 @@ impl Moving {
         Ok(plan::next(&seen))
     }
 
-    /// Waits for a while, or until QEMU has moved all data of a disk. What it has in memory then would be lost with it.
+    /// Waits for one poll interval, or until an image drops its backing file. A QEMU crash would then lose the tables that it has not flushed.
     pub async fn rest(&self) {
         let until = Instant::now() + LOOK;
         while Instant::now() < until {
@@ -413,7 +409,7 @@ impl Moving {
         }
     }
 
-    /// How an image is, and how many of its bytes were moved, as far as that is known.
+    /// The state of an image, and its streamed bytes as far as they are known.
     async fn look(&self, image: &Overlay, is_on: bool) -> Result<(Image, u64), LiveError> {
         if image.is_whole {
             return Ok((Image::Whole, image.size));
@@ -431,18 +427,18 @@ impl Moving {
                 match pulled {
                     Ok(Some(Pulled::All)) => (Image::Moved, image.size),
                     Ok(Some(Pulled::Bytes(moved))) => (Image::Standing { is_moving: true }, moved.min(image.size)),
-                    // Why it refuses shows when it is asked to move them.
+                    // The next streaming request reports the reason for a refusal.
                     Ok(None) | Err(HypervisorError::Refused { .. }) => (Image::Standing { is_moving: false }, 0),
-                    // Who does not answer now is asked again.
+                    // The hypervisor did not answer. The next poll asks again.
                     Err(_) => (Image::Standing { is_moving: true }, 0),
                 }
             }
-            // Its file system is away. Or somebody has put it on something else, and knows why.
+            // The file system is not mounted, or an operator has rebased the image on purpose.
             None | Some(Below::Named(_)) => (Image::Standing { is_moving: true }, 0),
         })
     }
 
-    /// Notes which images need the point no more.
+    /// Records which images no longer need the point.
     async fn note_whole(&mut self, seen: &[Image]) -> Result<(), WorkerError> {
         let is_new = |image: &Overlay, seen: &Image| *seen == Image::Whole && !image.is_whole;
         if !self
@@ -455,7 +451,7 @@ impl Moving {
             return Ok(());
         }
         if seen.iter().all(|seen| matches!(seen, Image::Whole | Image::Gone)) {
-            // Before the notes: after an error the next look does it again.
+            // Do this before saving the state, so that the next poll retries after an error.
             self.let_go().await?;
         }
         for (image, seen) in self.notes.images.iter_mut().zip(seen) {
@@ -467,7 +463,7 @@ impl Moving {
         self.save()
     }
 
-    /// Does what [`Self::next`] has decided last. Making the machine is the caller's part.
+    /// Executes the step that [`Self::next`] chose last. The caller creates the VM.
     pub async fn act(&mut self, step: Step) -> Result<(), WorkerError> {
         let machine = self.notes.machine;
         match step {
@@ -484,12 +480,12 @@ impl Moving {
                 self.hypervisor.resume(machine).await.map_err(LiveError::from)?;
             }
             Step::Restart => {
-                // Without libvirt only a person starts the machine again, so only a person ends it.
+                // Without libvirt only the operator can start the VM again, so only the operator may stop it.
                 if self.notes.is_by_hand || self.hypervisor.lacks_room(machine).await.map_err(LiveError::from)? {
                     return Err(LiveError::Halted(self.notes.name.clone()).into());
                 }
                 tracing::warn!(%machine, "QEMU does not connect to the new server of the point, so the machine is restarted; all that it has written stays");
-                // Whoever finds it off starts it.
+                // Save first, so that any attempt that finds the VM off starts it.
                 self.notes.has_started = false;
                 self.notes.has_new_server = false;
                 self.save()?;
@@ -510,7 +506,7 @@ impl Moving {
         })
     }
 
-    /// Asks QEMU to move the data of all images that it does not move yet. If it cannot, the next look finds that.
+    /// Starts streaming for each image that has no job yet. The next poll detects a failure.
     async fn pull(&mut self) -> Result<(), WorkerError> {
         if self.asked.is_some_and(|asked| asked.elapsed() < AGAIN) {
             return Ok(());
@@ -537,8 +533,8 @@ impl Moving {
         Ok(())
     }
 
-    /// Has QEMU write its tables. The next look finds whether it did: it does not if somebody has just paused the machine, or if its folder is full. After some times this
-    /// fails with `never`.
+    /// Makes QEMU write its tables; the next poll checks the result. A just-paused VM or a full file system prevents the write.
+    /// Fails with `never` after `FLUSHES` attempts.
     async fn flush(&mut self, never: fn(String) -> LiveError) -> Result<(), WorkerError> {
         let machine = self.notes.machine;
         match self.flushes {
@@ -549,21 +545,21 @@ impl Moving {
         self.notes.is_flushing = true;
         self.save()?;
         let hypervisor = Arc::clone(&self.hypervisor);
-        // ◆ It goes on when this attempt is stopped: else the machine would stand still.
+        // ◆ A separate task finishes the flush even if this attempt is cancelled. Otherwise the VM would stay paused.
         let flushing = tokio::spawn(async move { hypervisor.flush(machine).await });
         let flushed = finished(flushing.await).ok_or(WorkerError::Interrupted)?;
         flushed.map_err(LiveError::from)?;
-        // A flush that was refused says nothing of the images.
+        // Count only now, because a refused flush says nothing about the images.
         self.flushes += 1;
         self.notes.is_flushing = false;
         self.save()
     }
 
-    /// Has images let the point go whose data were all moved.
+    /// Detaches fully streamed images from the point.
     async fn let_images_go(&mut self) -> Result<(), WorkerError> {
         self.flush(LiveError::Unwritten).await?;
         for (image, seen) in self.notes.images.iter().zip(&self.seen) {
-            // If QEMU has not written all, the next look finds the image as it was.
+            // If QEMU has not flushed everything, the next poll finds the image unchanged.
             if *seen == Image::Moved && look_at((&image.disk, &image.path), is_filled).await? {
                 let path = image.path.to_string_lossy();
                 let let_go = self.hypervisor.let_go(self.notes.machine, &path).await;
@@ -573,7 +569,7 @@ impl Moving {
         Ok(())
     }
 
-    /// libvirt itself forgets what the disks stood on, also for the next start. If it did not, the machine would not start without its server.
+    /// Removes backing stores that libvirt has left in the persistent definition. With them, the VM would not start without its server.
     async fn let_go(&self) -> Result<(), LiveError> {
         if self.notes.is_by_hand {
             return Ok(());
@@ -588,9 +584,9 @@ impl Moving {
         Ok(())
     }
 
-    /// Puts images that QEMU left too early on the point again.
+    /// Reattaches the point to images that QEMU detached too early.
     ///
-    /// ◆ libvirt hears of it first. Its definition says that nothing is below them, and counts more than what the images say. Once the images say it, nobody comes back here.
+    /// ◆ Update libvirt first: its definition names no backing store and overrides the headers. Once the headers are fixed, this step never repeats.
     async fn put_back(&self) -> Result<(), WorkerError> {
         let images = self.notes.images.iter().zip(&self.seen);
         let loose: Vec<&Overlay> = images
@@ -620,7 +616,7 @@ impl Moving {
     async fn put_definition_back(&self, loose: &[&Overlay]) -> Result<(), LiveError> {
         let mut definition = match self.hypervisor.definition(self.notes.machine).await {
             Ok(definition) => definition,
-            // Whoever defines it again finds what the images say.
+            // A VM that is defined again will use the images' headers.
             Err(HypervisorError::Gone { .. }) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
@@ -630,15 +626,15 @@ impl Moving {
     }
 }
 
-/// Whether a machine was made for the job of the process with this folder. Until the log knows that the job has ended, the next attempt needs the notes: without them, it would
-/// take disks that are complete for somebody else's.
+/// Whether a VM was created for the job with this process directory. Retries need the state file until the log records the job's end.
+/// Without it, they would mistake complete disks for foreign ones.
 pub(crate) fn has_machine(room: &Path) -> bool {
     let notes = std::fs::read(room.join(NOTES)).ok();
     let notes = notes.and_then(|notes| serde_json::from_slice::<Notes>(&notes).ok());
     notes.is_some_and(|notes| notes.is_prepared)
 }
 
-/// Whether images still stand on the point, of a machine that a process with this folder serves. Notes that cannot be read are believed to say so.
+/// Whether the point that this directory's process serves still backs any image. An unreadable state file counts as yes.
 pub fn is_needed(room: &Path) -> bool {
     let Ok(notes) = std::fs::read(room.join(NOTES)) else {
         return true;
@@ -651,7 +647,7 @@ pub fn is_needed(room: &Path) -> bool {
     notes.is_prepared && !notes.images.iter().all(|image| image.is_whole || is_gone(image))
 }
 
-/// Whether a file that is not there was removed. ◆ If the file system is not mounted now, the file comes back, and needs its point.
+/// Whether a missing file was really deleted. ◆ If its file system is only unmounted, the file will return and need its point.
 fn is_removed(path: &Path, device: u64) -> bool {
     let above = path
         .ancestors()

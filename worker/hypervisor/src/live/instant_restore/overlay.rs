@@ -1,6 +1,6 @@
-//! Images above disks that are served. A guest writes into its image, and reads from below what it has not written.
+//! Creates qcow2 overlays backed by NBD exports. The guest writes to the overlay, and reads unwritten ranges from the export.
 //!
-//! Parts that the recovery point does not have are marked as zeros at once. So nobody fetches them, and nothing is written for them.
+//! Holes of the recovery point are marked as zero clusters up front, so they are never fetched or written.
 
 use std::fs::File;
 use std::io;
@@ -16,24 +16,24 @@ use tresor_storage::vault::VaultReader;
 
 use crate::source::{Below, EXTENSION_FILLED, SourceError, look_below};
 
-/// Bytes of a cluster, as QEMU makes images.
+/// QEMU's default cluster size.
 const CLUSTER: u64 = 64 << 10;
-/// Clusters of the disk that one table of the second level has.
+/// Entries in an L2 table.
 const ENTRIES: u64 = CLUSTER / 8;
-/// Clusters of the file that one cluster of counts has.
+/// Refcounts in a refcount block.
 const COUNTS: u64 = CLUSTER / 2;
-/// Of an entry of the first level: nobody else has this table.
+/// L1 entry flag: the L2 table is not shared.
 const COPIED: u64 = 1 << 63;
-/// Of an entry of the second level: the cluster reads as zeros.
+/// L2 entry flag: the cluster reads as zeros.
 const ZEROS: u64 = 1;
 const HEADER: u32 = 104;
 const BACKING_FORMAT: u32 = 0xe279_2aca;
 /// Segments whose nodes are read at once.
 const SEGMENTS_AT_ONCE: u64 = 4096;
-/// How long QEMU waits for a server that has gone, seconds. After that a guest that reads is paused.
+/// Seconds that QEMU waits for a lost server to return. After that, a guest that reads is paused.
 pub(super) const RECONNECT: u32 = 3600;
 
-/// What QEMU calls a disk that is served at a socket.
+/// QEMU's backing file name for a disk served at `socket`.
 pub(super) fn below(socket: &str, disk: &str) -> String {
     let server = json!({ "type": "unix", "path": socket });
     let served = json!({ "driver": "nbd", "server": server, "export": disk, "reconnect-delay": RECONNECT });
@@ -61,7 +61,7 @@ pub(super) async fn holes(reader: &Arc<VaultReader>, root: Root) -> tresor_stora
     Ok(holes)
 }
 
-/// Where the parts of an image are, in clusters: the header, the table of the counts, the counts, the first level, and then the second level.
+/// Cluster offsets in an image. The order is header, refcount table, refcount blocks, L1 table, L2 tables.
 struct Layout {
     counts: u64,
     first_level: u64,
@@ -69,7 +69,7 @@ struct Layout {
 }
 
 impl Layout {
-    /// With room for `tables` tables of the second level.
+    /// A layout with space for `tables` L2 tables.
     fn of(tables: u64) -> Self {
         let first_level = (tables * 8).div_ceil(CLUSTER).max(1);
         let mut counts = 1_u64;
@@ -96,7 +96,7 @@ fn header(size: u64, below: &str, layout: &Layout, tables: u64) -> Vec<u8> {
         &EXTENSION_FILLED.to_be_bytes(),
         &8_u32.to_be_bytes(),
         &size.to_be_bytes(),
-        // The last one.
+        // End of the header extensions.
         &[0; 8],
     ]
     .concat();
@@ -116,7 +116,7 @@ fn header(size: u64, below: &str, layout: &Layout, tables: u64) -> Vec<u8> {
         &((layout.counts - 1) as u32).to_be_bytes(),
         // No snapshots, and no features.
         &[0; 4 + 8 + 8 + 8 + 8],
-        // Counts have 16 bits.
+        // 16-bit refcounts.
         &4_u32.to_be_bytes(),
         &HEADER.to_be_bytes(),
         extensions.as_slice(),
@@ -125,12 +125,12 @@ fn header(size: u64, below: &str, layout: &Layout, tables: u64) -> Vec<u8> {
     .concat()
 }
 
-/// Writes an image of `size` bytes into an empty file. It has zeros where the holes are, and is empty elsewhere.
+/// Writes an overlay of `size` bytes into an empty file. Holes become zero clusters, and the rest stays unallocated.
 pub(super) fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -> io::Result<()> {
     let clusters = size.div_ceil(CLUSTER);
     let tables = clusters.div_ceil(ENTRIES);
     let layout = Layout::of(tables);
-    // A cluster is zeros if a hole has all of it, or all up to the end of the disk.
+    // A cluster is zero if a hole covers all of it, or all of it up to the end of the disk.
     let zeros = holes.iter().map(|hole| {
         let end = if hole.end >= size { clusters } else { hole.end / CLUSTER };
         hole.start.div_ceil(CLUSTER)..end
@@ -160,7 +160,7 @@ pub(super) fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -
         end += 1;
     }
     file.write_all_at(&first_level, layout.first_level * CLUSTER)?;
-    // Each cluster up to the end has one user.
+    // Every cluster of the file has a refcount of 1.
     let counts: Vec<u8> = (0..end).flat_map(|_| 1_u16.to_be_bytes()).collect();
     file.write_all_at(&counts, layout.counts * CLUSTER)?;
     let of_counts = (layout.counts..layout.first_level).flat_map(|cluster| (cluster * CLUSTER).to_be_bytes());
@@ -169,7 +169,7 @@ pub(super) fn write(file: &File, size: u64, below: &str, holes: &[Range<u64>]) -
     file.set_len(end * CLUSTER)
 }
 
-/// What an image stands on; none: there is no image.
+/// The backing state of an image; `None` if the file does not exist.
 pub(super) fn stands_on(image: &Path) -> Result<Option<Below>, SourceError> {
     match look_below(image) {
         Err(SourceError::Missing(_)) => Ok(None),

@@ -1,85 +1,83 @@
-//! What is done next for a machine that runs on a recovery point. Pure: what is there decides, so that any worker goes on after any kill.
+//! Chooses the next step of an instant recovery. Pure: only the current state decides, so any worker can continue after any kill.
 //!
-//! ◆ Nothing here replaces an image. A guest may have written to it from the moment when its machine was first started.
+//! ◆ No step replaces an image. A guest may have written to it since its VM was first started.
 //!
-//! ◆ An image lets the point go only when its file has all data of its own. QEMU may still have tables in memory that tell where the data are. If it died then, the image would
-//! have holes there, and nothing would tell what it stood on.
+//! ◆ An image is detached from the point only when its file holds all data. QEMU may still have mapping tables only in memory.
+//! A crash would then leave holes in the image, and no backing file name to fill them from.
 //!
-//! ◆ An image can let go too early all the same: `virsh blockpull` does that by itself. So only the tables in the file tell whether an image is whole. One that is not is put on
-//! the point again when its machine is off.
+//! ◆ An image can still be detached too early, for example by `virsh blockpull`. So only the tables in the file show whether it is complete.
+//! An incomplete image is reattached to the point when its VM is off.
 
 use std::time::Duration;
 
 use crate::live::hypervisor::{Pause, State};
 
-/// How long a machine is resumed again and again after the point has got another server, until it is restarted. QEMU itself tries to connect every 16 seconds.
+/// How long to keep resuming a VM after its server was replaced, before restarting the VM. QEMU tries to reconnect every 16 seconds.
 const CONNECTING: Duration = Duration::from_secs(120);
-/// Why a machine stands still that libvirt is about to start, in libvirt's words.
+/// libvirt's pause reason for a VM that it is starting.
 const STARTING: &str = "starting up";
 
-/// An image of the machine.
+/// The state of one of the VM's images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Image {
-    /// It is not there: somebody has removed it.
+    /// The file was deleted.
     Gone,
-    /// It stands on the point.
+    /// Backed by the point.
     Standing {
-        /// Its data are being moved.
+        /// A streaming job is running.
         is_moving: bool,
     },
-    /// It stands on the point, and QEMU has moved all of its data. Its file may lack what QEMU has in memory.
+    /// Fully streamed and still backed by the point. The file may lack tables that QEMU has in memory.
     Moved,
-    /// It stands on nothing, and lacks what QEMU has in memory, or had.
+    /// Detached, but the file lacks tables that QEMU has or had in memory.
     Loose,
-    /// It needs nothing any more.
+    /// Complete and self-contained.
     Whole,
 }
 
-/// What is known now.
+/// The observed state of an instant recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) images: Vec<Image>,
-    /// Its images were made, and libvirt has heard of it.
+    /// The images were created, and the VM was defined.
     pub(super) is_prepared: bool,
-    /// libvirt has it still.
+    /// libvirt still lists the VM.
     pub(super) is_defined: bool,
-    /// It was started once.
     pub(super) has_started: bool,
     pub(super) state: State,
-    /// It was resumed a moment ago because of I/O errors; and for how long that has been so.
+    /// How long the VM has kept pausing on I/O errors, if it was resumed recently.
     pub(super) failing: Option<Duration>,
-    /// Another process serves the point than when it was started. Not every QEMU connects again.
+    /// The point's server was replaced since the VM started. Not every QEMU reconnects.
     pub(super) has_new_server: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Make the images and the machine. No guest has seen them yet.
+    /// Create the images and the VM. No guest has used them yet.
     Prepare,
     Start,
-    /// Move the data of images that stand on the point, and of which none is moved.
+    /// Start streaming for backed images that have no job.
     Pull,
-    /// Have QEMU write what it has in memory, so that loose images are whole.
+    /// Make QEMU flush, so that `Loose` images become complete.
     Flush,
-    /// The same, so that images whose data were moved can let the point go.
+    /// Make QEMU flush, then detach the fully streamed images from the point.
     LetGo,
-    /// Put loose images on the point again.
+    /// Reattach `Loose` images to the point.
     Stand,
     Resume,
-    /// Take the machine's power, and start it. It stands still, and does not go on otherwise.
+    /// Power the VM off and start it, because resuming does not help.
     Restart,
-    /// The machine cannot go on, and a person has to find out why.
+    /// The VM cannot continue, and an operator has to investigate.
     Halted,
-    /// Somebody has removed the machine, and has kept its disks.
+    /// The VM was undefined, but its disks remain.
     Removed,
-    /// Nothing is to be done now.
     Wait,
     /// Nothing needs the point any more.
     Done,
 }
 
 impl Step {
-    /// Whether nothing new can be seen at once after it.
+    /// Whether to wait before the next poll, because the step has no immediate effect.
     pub fn takes_time(self) -> bool {
         matches!(self, Self::Pull | Self::Resume | Self::Restart | Self::Wait)
     }
@@ -102,7 +100,7 @@ pub(super) fn next(seen: &Seen) -> Step {
         State::Off if is_loose => Step::Stand,
         State::Off if !seen.is_defined => Step::Removed,
         State::Off if !seen.has_started => Step::Start,
-        // Whoever has stopped it starts it again.
+        // The VM was stopped from outside, so Tresor does not start it.
         State::Off | State::Other(_) => Step::Wait,
         State::Paused(Pause::IoError) => match seen.failing {
             None => Step::Resume,
@@ -119,12 +117,12 @@ pub(super) fn next(seen: &Seen) -> Step {
     }
 }
 
-/// Whether libvirt is still starting the machine. If that fails, the machine is off again, and nobody else starts it.
+/// Whether libvirt is still starting the VM. If that start fails, the VM is off again and Tresor still has to start it.
 pub(super) fn is_starting(state: &State) -> bool {
     matches!(state, State::Paused(Pause::Other(why)) if why == STARTING)
 }
 
-/// Whether an image lacked before what QEMU has in memory, and still does. Disks that end one after another say nothing of each other.
+/// Whether one and the same image was unflushed at both polls. Disks that finish one after another do not count together.
 pub(super) fn stays_unwritten(before: &[Image], now: &[Image]) -> bool {
     let mut images = before.iter().zip(now);
     images.any(|(before, now)| before == now && matches!(now, Image::Loose | Image::Moved))

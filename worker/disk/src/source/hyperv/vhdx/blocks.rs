@@ -1,4 +1,4 @@
-//! The block table (2.5). It says which blocks of the disk an image has, and where.
+//! The block allocation table (BAT, 2.5). It maps the blocks of the disk to offsets in the file.
 
 use super::header::HEAD;
 use super::metadata::Metadata;
@@ -7,22 +7,22 @@ use crate::source::header::le64;
 use crate::source::hyperv::read_all;
 use crate::source::hyperv::span::{FirstBit, Mixed, Place, Span, push};
 
-/// Bytes of an entry.
+/// Entry size in bytes.
 const ENTRY: u64 = 8;
-/// A bitmap of sectors has so many bits; the blocks that it tells of are a chunk.
+/// Bits in a sector bitmap. The blocks that one bitmap covers form a chunk.
 const CHUNK_SECTORS: u64 = 8 << 20;
 
 /// The table of an image. Only the needed entries are read each time, because a large disk has a large table.
 #[derive(Debug)]
 pub(in crate::source::hyperv) struct Blocks {
-    /// Where the table is in the file.
+    /// File offset of the table.
     table: u64,
-    /// Bytes of the disk, of a block and of a sector.
+    /// Disk, block and sector sizes in bytes.
     size: u64,
     block: u64,
     pub(in crate::source::hyperv) sector: u64,
     has_parent: bool,
-    /// Parts of the file where no block can be.
+    /// File ranges that no block may overlap.
     taken: [Extent; 3],
 }
 
@@ -47,7 +47,7 @@ impl Blocks {
         Ok(blocks)
     }
 
-    /// Blocks of a chunk. The entry of its bitmap is behind theirs.
+    /// Blocks per chunk. The entry of the chunk's bitmap follows their entries.
     fn chunk(&self) -> u64 {
         CHUNK_SECTORS * self.sector / self.block
     }
@@ -56,12 +56,12 @@ impl Blocks {
         block + block / self.chunk()
     }
 
-    /// Number of the entry for the bitmap that tells of a block's sectors.
+    /// Index of the entry for the sector bitmap that covers `block`.
     fn bitmap_entry(&self, block: u64) -> u64 {
         (block / self.chunk() + 1) * (self.chunk() + 1) - 1
     }
 
-    /// The same table for sectors of another size. A chunk has more blocks then, so the entries of the bitmaps lie elsewhere. Without a parent they are empty.
+    /// Rebuilds the table for a larger sector size. A chunk then has more blocks, so the bitmap entries move. Without a parent they are empty.
     pub(super) fn for_sectors(&self, sector: u64, read: &Read<'_>) -> Result<Vec<u8>, HeaderError> {
         let (wider, blocks) = (Self { sector, ..*self }, self.size.div_ceil(self.block));
         let old = read_all(read, self.table, ((self.entry(blocks - 1) + 1) * ENTRY) as usize)?;
@@ -73,7 +73,7 @@ impl Blocks {
         Ok(new)
     }
 
-    /// Where the bytes of a part of the disk are, which is not empty. Reads 8 bytes of the table for each block.
+    /// Maps a non-empty range of the disk to its locations. Reads 8 bytes of the table per block.
     pub(in crate::source::hyperv) fn spans(&self, within: Extent, read: &Read<'_>) -> Result<Vec<Span>, HeaderError> {
         let mut spans = Vec::new();
         let blocks = within.offset / self.block..within.end().div_ceil(self.block);
@@ -107,13 +107,13 @@ impl Blocks {
         Ok(spans)
     }
 
-    /// Where the file has the bytes of a block.
+    /// File offset of a block's data.
     fn data(&self, entry: u64, block: Extent) -> Result<u64, HeaderError> {
         let used = block.clip(Extent::new(0, self.size)).length;
         self.place(entry, used)
     }
 
-    /// Where the file has the bits for the sectors of a block.
+    /// File offset of a block's bits in the sector bitmap.
     fn bitmap(&self, block: u64, read: &Read<'_>) -> Result<u64, HeaderError> {
         let at = self.table + self.bitmap_entry(block) * ENTRY;
         let entry = le64(&read_all(read, at, ENTRY as usize)?, 0)?;
@@ -126,7 +126,7 @@ impl Blocks {
         Ok(self.place(entry, CHUNK_SECTORS / 8)? + block % self.chunk() * bits)
     }
 
-    /// The place in the file that an entry names. Its upper 44 bits are whole MiB.
+    /// The validated file offset in an entry. The upper 44 bits hold the offset in MiB.
     fn place(&self, entry: u64, length: u64) -> Result<u64, HeaderError> {
         let place = Extent::new(entry >> 20 << 20, length);
         let is_free = self.taken.iter().all(|taken| taken.clip(place).is_empty());

@@ -5,22 +5,20 @@ use super::{Extent, Identity, identity};
 use crate::source::hyperv::overlay::{Change, PAGE};
 
 const MIB: usize = 1 << 20;
-/// Bytes of a block.
 pub(in crate::source::hyperv) const BLOCK: usize = MIB;
-/// Where the parts of an image are, and its first block.
+/// File offsets of the regions and of the first block.
 const JOURNAL: usize = MIB;
 const TABLE: usize = 2 * MIB;
 const METADATA: usize = 3 * MIB;
 const BITMAP: usize = 4 * MIB;
 const BLOCKS: usize = 5 * MIB;
 
-/// What an image has of a block.
 #[derive(Debug, Clone)]
 pub(in crate::source::hyperv) enum Block {
-    /// A state without bytes.
+    /// A BAT state without data.
     State(u64),
     Whole(Vec<u8>),
-    /// Those of the sectors whose bits are set; all others are rubbish.
+    /// Partially present: data and a sector bitmap. Sectors whose bit is clear hold garbage.
     Some(Vec<u8>, Vec<u8>),
 }
 
@@ -29,7 +27,7 @@ pub(in crate::source::hyperv) struct Build {
     pub(in crate::source::hyperv) identity: Identity,
     pub(in crate::source::hyperv) sector: u32,
     pub(in crate::source::hyperv) blocks: Vec<Block>,
-    /// What the parent is known by, and keys and values that say where it is.
+    /// The parent's identity, and the key-value pairs of its locator.
     pub(in crate::source::hyperv) parent: Option<(Identity, Vec<(&'static str, &'static str)>)>,
 }
 
@@ -150,7 +148,7 @@ fn locator(identity: &Identity, places: &[(&str, &str)]) -> Vec<u8> {
     [item, texts].concat()
 }
 
-/// Puts a journal with these entries, which begin in the sector `start`, into an image.
+/// Writes a journal into an image. The entries begin at sector `start`.
 pub(in crate::source::hyperv) fn put_journal(image: &mut [u8], id: &Identity, start: usize, entries: &[Vec<u8>]) {
     let header = 128 << 10;
     put(image, header + 48, id);
@@ -160,7 +158,7 @@ pub(in crate::source::hyperv) fn put_journal(image: &mut [u8], id: &Identity, st
     }
 }
 
-/// An entry of a journal. `tail` is a sector, and `sizes` are the file's certain and needed sizes.
+/// Builds a journal entry. `tail` is a sector number, and `sizes` are the file's guaranteed and required sizes.
 pub(in crate::source::hyperv) fn entry(
     id: &Identity,
     number: u64,

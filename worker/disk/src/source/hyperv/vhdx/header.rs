@@ -4,15 +4,14 @@ use super::{Identity, Read, identity};
 use crate::extent::Extent;
 use crate::source::header::{HeaderError, array, le16, le32, le64};
 
-/// The two copies of the header, of which the newer one counts.
+/// Offsets of the two header copies. The newer copy is the current one.
 const HEADERS: [u64; 2] = [64 << 10, 128 << 10];
 const HEADER: usize = 4096;
-/// The two copies of the region table.
 const REGION_TABLES: [u64; 2] = [192 << 10, 256 << 10];
 const REGION_TABLE: usize = 64 << 10;
 const REGIONS_MAX: u32 = 2047;
 const REGION_ENTRY: usize = 32;
-/// What an image has from the start; everything else is behind it.
+/// Size of the header section at the start of the file.
 pub(super) const HEAD: u64 = 1 << 20;
 
 const BLOCK_TABLE: Identity = identity(0x2dc2_7766_f623_4200_9d64_115e_9bfd_4a08);
@@ -20,14 +19,14 @@ const METADATA: Identity = identity(0x8b7c_a206_4790_4b9a_b8fe_575f_050f_886e);
 
 const CHECKSUM: std::ops::Range<usize> = 4..8;
 
-/// CRC-32C of a structure that has it behind its first four bytes, where zeros are taken for it.
+/// CRC-32C of a structure, computed with its checksum field (bytes 4 to 7) set to zero.
 pub(super) fn checksum(bytes: &[u8]) -> u32 {
     let (head, rest) = bytes.split_at(CHECKSUM.end.min(bytes.len()));
     let crc = crc32c::crc32c(&head[..CHECKSUM.start.min(head.len())]);
     crc32c::crc32c_append(crc32c::crc32c_append(crc, &[0; 4]), rest)
 }
 
-/// Whether the bytes are a whole structure with this signature.
+/// Whether the structure has the right length, signature and checksum.
 fn is_sound(bytes: &[u8], length: usize, signature: &[u8; 4]) -> bool {
     bytes.len() == length && bytes.starts_with(signature) && le32(bytes, CHECKSUM.start).ok() == Some(checksum(bytes))
 }
@@ -42,9 +41,9 @@ pub(super) fn seal(bytes: &mut [u8]) {
 
 #[derive(Debug)]
 pub(super) struct Header {
-    /// Another one since the disk was last written to.
+    /// `DataWriteGuid`, which changes when the disk is written to.
     pub(super) identity: Identity,
-    /// The journal, if it may have something that the image lacks: the identifier of its entries, and its place.
+    /// The journal's id and file range, if it may need a replay.
     pub(super) journal: Option<(Identity, Extent)>,
 }
 
@@ -84,7 +83,6 @@ impl Header {
     }
 }
 
-/// Parts of the file that the region table names.
 #[derive(Debug)]
 pub(super) struct Regions {
     /// The block table.
@@ -93,7 +91,7 @@ pub(super) struct Regions {
 }
 
 impl Regions {
-    /// Reads the first copy of the table that is sound.
+    /// Reads the first valid copy of the region table.
     pub(super) fn parse(read: &Read<'_>) -> Result<Self, HeaderError> {
         for at in REGION_TABLES {
             let table = read(at, REGION_TABLE)?;

@@ -1,13 +1,12 @@
 //! The journal (2.3), which the format calls its log.
 //!
-//! Programs write each change of the tables into the journal before they make it. So if an image was not closed, the journal
-//! has the missing changes. That happens if the host lost power, or if somebody copied an image in use. These entries count:
-//! - An entry counts completely or not at all. Every sector of it has its number, and a checksum covers all of it. If
-//!   sectors are missing, it was still being written.
-//! - Each entry names the oldest entry whose changes may be missing in the image. Find the newest entry from which all entries back to that
-//!   one are complete. They have the changes to make. Later entries were still being written, and then nothing had changed for them yet.
+//! Writers log each table change before they apply it. An image that was not closed needs a replay, as after a power loss or a copy
+//! of an image in use. The replay follows two rules:
+//! - An entry is atomic. Each of its sectors has its sequence number, and one checksum covers them all. Missing sectors mean a torn write.
+//! - Each entry names its tail, the oldest entry that may be unapplied. The newest complete sequence from tail to head is replayed.
+//!   Later entries were still being written, so none of their changes reached the image.
 //!
-//! Entries cannot overlap, because only the first sector of an entry begins with its mark. So looking for one in every sector costs little.
+//! Entries cannot overlap, because only an entry's first sector begins with the signature. So scanning every sector is cheap.
 
 use std::collections::BTreeMap;
 
@@ -22,27 +21,26 @@ type Sector = [u8; PAGE];
 const HEAD: usize = 64;
 const DESCRIPTOR: usize = 32;
 
-/// An entry that has all its sectors; places are numbers of sectors in the journal.
+/// An entry with all its sectors present. Positions are sector numbers in the journal.
 #[derive(Debug)]
 struct Entry {
     start: usize,
     length: usize,
-    /// The oldest entry that may not have been carried out.
+    /// The oldest entry that may be unapplied.
     tail: usize,
     number: u64,
-    /// Bytes that the file surely had.
+    /// Guaranteed minimum size of the file, in bytes.
     file_min: u64,
-    /// Bytes that the file needs for all that it has.
+    /// File size that holds all allocated structures, in bytes.
     file_used: u64,
     changes: Vec<Change>,
     /// The checksum is right.
     is_sound: bool,
 }
 
-/// Finds what an image of `size` bytes still lacks. That is nothing if no entry was finished yet: QEMU names the journal in the header first, and then writes to it.
+/// Replays the journal of a `size`-byte file into an overlay. That is empty if no entry was finished: QEMU names the journal in the header first.
 ///
-/// # Errors
-/// `Malformed` if there are entries and no sequence of them is whole; `Cut` if they know a longer file.
+/// Fails with `Malformed` if there are entries but no complete sequence, and with `Cut` if they require a longer file.
 pub(super) fn replay(journal: &[u8], id: &Identity, size: u64) -> Result<Overlay, HeaderError> {
     let (sectors, _) = journal.as_chunks::<PAGE>();
     let entries = (0..sectors.len()).filter_map(|start| Entry::parse(sectors, start, id));
@@ -55,7 +53,7 @@ pub(super) fn replay(journal: &[u8], id: &Identity, size: u64) -> Result<Overlay
         let next = entries.get(&((entry.start + entry.length) % sectors.len()))?;
         (Some(next.number) == entry.number.checked_add(1)).then_some(next)
     };
-    // From the oldest entry that the newest one needs, to the newest one itself, if the chain is complete.
+    // The entries from the tail of `head` to `head` itself, if none is missing.
     let sequence = |head: &Entry| {
         let first = entries.get(&head.tail)?;
         let sequence: Vec<&Entry> = std::iter::successors(Some(first), |entry| next(entry)).collect();
@@ -116,7 +114,7 @@ impl Entry {
             }
             changes.push(change);
         }
-        // Do this before computing the checksum. Only entries with all their sectors cannot overlap, so each sector is summed up once.
+        // Check this before the checksum. Complete entries cannot overlap, so each sector is checksummed only once.
         if !data.is_empty() {
             return None;
         }
@@ -147,7 +145,7 @@ fn page(sector: &Sector, descriptor: &[u8], number: u64) -> Option<Box<Sector>> 
     Some(page)
 }
 
-/// Reads bytes as a journal, with right checksums where they have entries.
+/// Fuzz entry point: fixes the checksums of the entries in `bytes`, then replays them as a journal.
 pub(super) fn parse_foreign(bytes: &[u8]) {
     let mut journal = bytes.to_vec();
     journal.resize(bytes.len().next_multiple_of(PAGE), 0);

@@ -9,16 +9,16 @@ use crate::source::hyperv::read_all;
 const TABLE: usize = 64 << 10;
 const ITEMS_MAX: u16 = 2047;
 const ENTRY: usize = 32;
-/// The format's own bound.
+/// The limit in the specification.
 const ITEM_MAX: u32 = 1 << 20;
-/// The longest item that is a number or two.
+/// Bytes to read at least: the size of the longest numeric item.
 const ITEM_MIN: usize = 8;
 
 const PARAMETERS: Identity = identity(0xcaa1_6737_fa36_4d43_b3b6_33f0_aa44_e76b);
 const DISK_SIZE: Identity = identity(0x2fa5_4224_cd1b_4876_b211_5dbe_d83b_f4b8);
 const SECTOR_SIZE: Identity = identity(0x8141_bf1d_a96f_4709_ba47_f233_a8fa_ab5f);
 const PARENT: Identity = identity(0xa8d3_5f2d_b30b_454d_abf7_d3d8_4834_ab0c);
-/// Known, and of no matter here: the disk's own id and the size of its physical sectors.
+/// Known items that are ignored: the disk's id and its physical sector size.
 const OTHERS: [Identity; 2] = [
     identity(0xbeca_12ab_b2e6_4523_93ef_c309_e000_c746),
     PHYSICAL_SECTOR_SIZE,
@@ -32,7 +32,7 @@ const MUST_BE_KNOWN: u32 = 1 << 2;
 
 #[derive(Debug)]
 pub(super) struct Metadata {
-    /// Bytes of the disk.
+    /// Virtual disk size in bytes.
     pub(super) size: u64,
     /// Bytes of a block: a power of two from 1 to 256 MiB.
     pub(super) block: u64,
@@ -95,7 +95,7 @@ impl Metadata {
     }
 }
 
-/// Where the file has the sizes of its logical and physical sectors.
+/// File offsets of the logical and physical sector size items.
 pub(super) fn sector_sizes(region: Extent, read: &Read<'_>) -> Result<Vec<u64>, HeaderError> {
     let table = read_all(read, region.offset, TABLE)?;
     let mut places = Vec::new();
@@ -131,7 +131,7 @@ fn parse_parent(locator: &[u8]) -> Result<Parent, HeaderError> {
     for at in (0..usize::from(le16(locator, 18)?)).map(|number| 20 + number * 12) {
         let value = text(at + 4, at + 10)?;
         match text(at, at + 8)?.as_str() {
-            // There is a second one while the parent takes in the changes of its child.
+            // A second linkage exists while the child is merged into the parent.
             "parent_linkage" | "parent_linkage2" => {
                 let digits = value.replace(['{', '}', '-'], "");
                 let written = u128::from_str_radix(&digits, 16);

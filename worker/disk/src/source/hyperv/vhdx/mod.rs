@@ -1,4 +1,4 @@
-//! Reads the structures of VHDX images, after Microsoft's `[MS-VHDX]`. Pure.
+//! Parses VHDX images as specified in Microsoft's `[MS-VHDX]`. Pure.
 //!
 //! The format requires this order: first the headers, then the journal, and then everything else with the journal's changes.
 
@@ -18,10 +18,10 @@ use super::{Identity, Image, Overlay, Read, Table, read_all};
 use crate::extent::Extent;
 use crate::source::header::HeaderError;
 
-/// The longest journal that is read, all at once. Hyper-V makes them of 1 MiB.
+/// Size limit for a journal, which is read in one piece. Hyper-V creates journals of 1 MiB.
 const JOURNAL_MAX: u64 = 64 << 20;
 
-/// Reads what an image in a file of `size` bytes says of itself.
+/// Parses the image in a file of `size` bytes.
 pub(super) fn parse(size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
     if read(0, 8)? != *b"vhdxfile" {
         return Err(HeaderError::Malformed("it does not begin like one"));
@@ -61,10 +61,8 @@ pub(super) fn parse(size: u64, read: &Read<'_>) -> Result<Image, HeaderError> {
     })
 }
 
-/// The writes that give sectors of 4 KiB to a new image of QEMU, which knows only those of 512 bytes: where, and what. No checksum covers them.
-///
-/// # Errors
-/// If the image is not closed, or needs another image.
+/// Plans the writes (offset, bytes) that give 4 KiB sectors to a new image. QEMU creates only 512-byte sectors. No checksum covers these bytes.
+/// Fails if the image was not closed or has a parent.
 pub(super) fn widening(size: u64, read: &Read<'_>) -> Result<Vec<(u64, Vec<u8>)>, HeaderError> {
     const SECTOR: u32 = 4096;
     let (Table::Vhdx(blocks), None, None) =
@@ -79,20 +77,19 @@ pub(super) fn widening(size: u64, read: &Read<'_>) -> Result<Vec<(u64, Vec<u8>)>
     Ok(writes)
 }
 
-/// Turns the text of an identifier into its bytes on disk, where the first three groups are reversed.
+/// Converts a GUID from its written form to its on-disk bytes, where the first three groups are little-endian.
 const fn identity(written: u128) -> Identity {
     let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = written.to_be_bytes();
     [d, c, b, a, f, e, h, g, i, j, k, l, m, n, o, p]
 }
 
-/// Gives bytes to each parser, with the checksums that they need to be looked at.
+/// Fuzz entry point: feeds `bytes` to each parser, with valid checksums so that parsing goes on.
 pub(super) fn parse_foreign(bytes: &[u8]) {
     let read = |offset: u64, length: usize| -> Result<Vec<u8>, HeaderError> {
         let start = bytes.len().min(usize::try_from(offset).unwrap_or(usize::MAX));
         Ok(bytes[start..bytes.len().min(start.saturating_add(length))].to_vec())
     };
     let _ = parse(bytes.len() as u64, &read);
-    // Zeros follow the bytes.
     let padded = |offset: u64, length: usize| -> Result<Vec<u8>, HeaderError> {
         let mut part = read(offset, length)?;
         part.resize(length, 0);
