@@ -1,6 +1,6 @@
-//! Finds out for heartbeats which disks on this host are unfinished, because a restore in place did not end.
+//! Probes, for heartbeats, which disks on this host an interrupted in-place restore has left unfinished.
 //!
-//! Such a disk may be on a server that is gone, and then every look at it hangs. So a beat waits only a moment, and no look begins while an earlier one hangs.
+//! Such a disk may be on a dead server, where every access hangs. So a heartbeat waits only briefly, and no probe starts while another hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use tresor_vocabulary::ids::PointId;
 use crate::blocking::alone;
 use crate::unfinished::{Entry, Unfinished};
 
-/// How long a beat waits for one answer. A lease lasts thirty times as long.
+/// How long a heartbeat waits for one probe. A lease lasts thirty times as long.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Disks that a beat names, the oldest first. A path may have 4 KiB.
+/// Most disks per heartbeat, oldest first. A path may have 4 KiB.
 const DISKS_MAX: usize = 64;
 
-/// Looks at the worker's notes of unfinished disks, and at the disks.
+/// Probes the worker's list of unfinished disks, and the disks themselves.
 #[derive(Debug, Default)]
 pub(crate) struct Looks {
     notes: Caller,
@@ -26,7 +26,7 @@ pub(crate) struct Looks {
 }
 
 impl Looks {
-    /// The disks of a list that are still unfinished. A disk that does not answer counts as its note says.
+    /// The listed disks that are still unfinished. If a disk does not answer, the list is trusted.
     pub(crate) async fn disks(&self, list: Unfinished) -> Vec<v1::UnfinishedDisk> {
         let notes = list.clone();
         let mut found = self.notes.call(move || notes.noted()).await.unwrap_or_default();
@@ -44,7 +44,7 @@ struct Caller {
 }
 
 impl Caller {
-    /// The answer of a call. None if this call takes too long, or if an earlier one still hangs.
+    /// Returns `None` if the call times out, or if an earlier one still hangs.
     async fn call<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let turn = Arc::clone(&self.turn).try_lock_owned().ok()?;
         let call = alone(move || {
@@ -82,7 +82,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let (looks, list) = (Looks::default(), Unfinished::of(home.path()));
         assert_eq!(looks.disks(list.clone()).await, []);
-        // Opening a pipe hangs until somebody writes to it, as opening a file hangs whose server is gone.
+        // Opening a pipe blocks until it has a writer, like opening a file on a dead server.
         let pipe = home.path().join("web.raw");
         mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         let entry = Entry {
@@ -100,7 +100,7 @@ mod tests {
             assert_eq!(looks.disks(list.clone()).await, std::slice::from_ref(&expected));
             assert!(looks.disks.turn.try_lock().is_err(), "the first look still hangs");
         }
-        // The look ends.
+        // Unblock the probe.
         drop(std::fs::File::options().write(true).open(&pipe).unwrap());
         let _turn = looks.disks.turn.lock().await;
     }

@@ -1,13 +1,12 @@
-//! Opens the vaults for a worker's jobs, as their leases say, and checks each vault against its lease.
+//! Opens the vaults for a worker's jobs, and checks each vault against its lease.
 //!
-//! Three checks protect a vault. Its header must have the BLAKE3 hash that the log knows, the lease's secret must open
-//! its keys, and every writer first looks at the claims. Keys are only in memory, in the jobs that received them.
+//! The header must have the BLAKE3 hash that the log knows, and the lease's secret must open the keys. Every writer first checks the claims.
+//! Keys stay in memory, in the jobs that received them.
 //!
-//! Jobs of one vault share its store, with the store's limits, and its index. Usually the workers answer for the index
-//! together ([`crate::slots`]). If nobody does, this worker has its own chunk index in `index/<vault id>` of its
-//! folder. Then several workers may write to the vault under the same claim, each with its own index. That costs
-//! duplicates, but never data: an index believes itself as long as the packs that *it* took exist ([`crate::index`]),
-//! and a new index finds the packs of all workers. An index closes when no job has used it for a while.
+//! Jobs of one vault share its store, the store's limits, and its index. Usually the index is distributed over the workers ([`crate::slots`]).
+//! Otherwise this worker keeps a local index in `index/<vault id>` of its directory, and closes it when idle.
+//! Several workers may then write under the same claim, each with its own index. That costs duplicates, but never data.
+//! An index is trusted as long as the packs that *it* recorded exist ([`crate::index`]), and a new index finds the packs of all workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -53,12 +52,12 @@ use crate::limits::Limits;
 use crate::slots::IndexNumbers;
 use crate::unfinished::Unfinished;
 
-/// How long a job waits to learn whether an open folder is still at its URL.
+/// Timeout for the check that an open directory is still the one at its URL.
 const FOLDER_PATIENCE: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// How long an unused index stays open. Opening one takes some requests and tens of milliseconds, and keeping one takes some hundred megabytes.
+/// How long an unused index stays open. Opening one takes a few requests and tens of milliseconds; keeping it takes a few hundred megabytes.
 const IDLE: Duration = Duration::from_secs(300);
-/// How often to try to open an index that the last job of an earlier claim has just released, and the pause between the tries.
+/// Retries for opening an index that the last job of an earlier claim has just released.
 const LOCK_TRIES: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
@@ -70,7 +69,7 @@ pub trait StoreMetrics: Send + Sync {
     fn room(&self, url: &str) -> Option<(u64, u64)>;
 }
 
-/// What the jobs of a worker share of their vaults.
+/// The stores and indexes that a worker's jobs share, by vault.
 pub struct Vaults {
     stores: Arc<dyn Stores>,
     reach: Reach,
@@ -83,13 +82,13 @@ pub struct Vaults {
 
 #[derive(Default)]
 struct Entry {
-    /// By their URLs in leases.
+    /// Keyed by the URL in the lease.
     stores: Mutex<BTreeMap<String, OpenStore>>,
-    /// Which packs they have, if the vault has several.
+    /// Which store has which packs, if the vault has several.
     known: Arc<KnownPacks>,
-    /// The entries of the log since which that is known.
+    /// By store number, the log index since which `known` is valid.
     known_since: Mutex<BTreeMap<u16, u64>>,
-    /// Locked while the index is opened: who comes meanwhile waits for that one.
+    /// Locked while the index opens, so that concurrent jobs wait and share it.
     index: Arc<tokio::sync::Mutex<SharedIndex>>,
 }
 
@@ -100,7 +99,7 @@ struct SharedIndex {
 }
 
 pub struct JobVault {
-    /// Its store's URL, in one spelling.
+    /// The normalised URL of the store.
     pub url: String,
     pub header: Header,
     /// The BLAKE3 of `vault.pb`.
@@ -110,7 +109,7 @@ pub struct JobVault {
     pub keyed_by: BTreeSet<u16>,
     pub vault: Arc<Vault>,
     pub damage: Arc<Damage>,
-    /// What the log knows of its lists of packs.
+    /// The vault's pack lists, according to the log.
     pub lists: LogLists,
     meter: Meter,
     entry: Arc<Entry>,
@@ -118,13 +117,13 @@ pub struct JobVault {
 
 #[derive(Clone)]
 pub(crate) struct SlotVault {
-    /// The store for small objects. It waits for no limit, so that grants are followed at once.
+    /// For small objects. It is not throttled, so that grants take effect at once.
     pub vault: Arc<Vault>,
     limited: Arc<dyn Fn() -> Arc<Vault> + Send + Sync>,
 }
 
 impl SlotVault {
-    /// `limited` makes the same vault within the limits of its store and of this worker.
+    /// `limited` returns the same vault, throttled by the limits of its store and of this worker.
     pub(crate) fn new(vault: Arc<Vault>, limited: impl Fn() -> Arc<Vault> + Send + Sync + 'static) -> Self {
         Self {
             vault,
@@ -132,13 +131,13 @@ impl SlotVault {
         }
     }
 
-    /// The store for large reads and writes. Drop it when they have ended, because until then a share of the store's limits is kept for it.
+    /// The throttled vault, for large transfers. Drop it afterwards, because it holds a share of the store's limits.
     pub(crate) fn limited(&self) -> Arc<Vault> {
         (self.limited)()
     }
 }
 
-/// Counts the requests of one job to the stores of its vault: what they were asked by all jobs, and what before this one.
+/// Counts a job's store requests, as the shared counters minus their values at the job's start.
 #[derive(Debug, Clone)]
 pub struct Meter(Vec<(Arc<Counters>, Traffic)>);
 
@@ -167,7 +166,7 @@ impl Meter {
 }
 
 impl JobVault {
-    /// Counts what its stores are asked from here on, those requests among it that opening it took.
+    /// A meter that includes the requests that opened the vault.
     pub fn meter(&self) -> Meter {
         self.meter.clone()
     }
@@ -180,7 +179,7 @@ impl JobVault {
         }
     }
 
-    /// Reads its chunks, by hints and what the index knows besides.
+    /// A reader that finds chunks by their hints, and falls back to the index.
     pub fn reader(&self, index: Option<Arc<dyn ChunkIndex>>) -> Arc<VaultReader> {
         Arc::new(VaultReader::new(Arc::clone(&self.vault), index))
     }
@@ -218,7 +217,7 @@ impl Vaults {
         numbers
     }
 
-    /// How full the stores of vaults in use are, as far as they can tell.
+    /// The free space and size of the stores in use, where known.
     pub fn rooms(&self) -> Vec<StoreRoom> {
         let mut rooms = Vec::new();
         for entry in lock(&self.entries).values() {
@@ -232,13 +231,13 @@ impl Vaults {
         rooms
     }
 
-    /// As [`Self::opened`], within the limits of a job.
+    /// As [`Self::opened`], throttled by the job's limits.
     pub async fn opened_for(&self, job: JobId, url: &str, create: bool) -> Result<OpenStore, JobError> {
         let store = self.opened(url, create).await?;
         Ok(store.throttled(self.limits.pace(job, url)))
     }
 
-    /// The store at a URL. With `create`, a local folder is made if need be. A folder has a minute to answer, and holds up nobody else meanwhile.
+    /// Opens a store. With `create`, a missing local directory is created. A hung directory times out after a minute, and blocks no other job.
     pub async fn opened(&self, url: &str, create: bool) -> Result<OpenStore, JobError> {
         let store = self.open(url, create).await?;
         self.metrics.add_store(&store.url, &store.counters);
@@ -256,7 +255,7 @@ impl Vaults {
         Ok(opened.map_err(|error| BackendError::Unavailable("open", url.to_owned(), error.into()))??)
     }
 
-    /// A store whose claims are read every few seconds. A bucket keeps its connection. A folder is opened anew, so that a missing mount shows.
+    /// Opens a store to poll its claims. A bucket keeps its connection. A directory is reopened each time, to detect a missing mount.
     pub async fn opened_for_claims(&self, vault: VaultId, url: &str) -> Result<OpenStore, JobError> {
         if url.starts_with("file:") {
             return self.opened_apart(url).await;
@@ -265,7 +264,7 @@ impl Vaults {
         self.shared(&entry, url.to_owned()).await
     }
 
-    /// Takes what the stores of a vault have shown of their lifecycle rules since the last call, by URL.
+    /// Takes the lifecycle rules observed on a vault's stores since the last call, by URL.
     pub fn take_lifecycles(&self, vault: VaultId) -> Vec<(String, Lifecycle)> {
         let Some(entry) = lock(&self.entries).get(&vault).cloned() else {
             return Vec::new();
@@ -277,21 +276,19 @@ impl Vaults {
         seen.filter(|(_, seen)| *seen != Lifecycle::default()).collect()
     }
 
-    /// Whoever needs the store next opens it anew: this one holds its folder open, and does not see a disk that is mounted there later.
+    /// Drops the cached store. It holds its directory open, and would not see a disk that is mounted there later.
     pub fn close(&self, vault: VaultId, url: &str) {
         if let Some(entry) = lock(&self.entries).get(&vault) {
             lock(&entry.stores).remove(url);
         }
     }
 
-    /// Opens the vault of a lease, and checks that it is the one that the log names. From here on, everything that is
-    /// asked of its store obeys the job's limits.
+    /// Opens the vault of a lease, and checks that it is the one that the log names. All store requests obey the job's limits.
     pub async fn open_for(&self, job: JobId, lease: &LeaseVault) -> Result<JobVault, JobError> {
         self.open_with(job, lease, Vec::new(), &OnceLock::new()).await
     }
 
-    /// As [`Self::open_for`], with stores that others read for this worker, by number. From the first opening on, `meter` counts what the stores are asked, also if it
-    /// fails.
+    /// As [`Self::open_for`], with stores that other workers relay, by number. `meter` counts requests from the first open on, even if that fails.
     pub async fn open_with(
         &self,
         job: JobId,
@@ -320,7 +317,7 @@ impl Vaults {
         let is_meant = |url: &String| *url == lease.url || lease.stores.iter().any(|store| store.url == *url);
         lock(&entry.stores).retain(|url, _| is_meant(url));
         for store in &lease.stores {
-            // ◆ Somebody may have set it back since, and a compare brings only what points need.
+            // ◆ The store may have been rolled back since, and a resync copies only what points need.
             if lock(&entry.known_since).insert(store.number, store.since) != Some(store.since) {
                 entry.known.forget(store.number);
             }
@@ -331,11 +328,11 @@ impl Vaults {
         }
     }
 
-    /// A store as all jobs of a vault use it. Nothing is locked while it is opened, because its folder may not answer.
+    /// The store that all jobs of a vault share. No lock is held while it opens, because its directory may hang.
     async fn shared(&self, entry: &Entry, url: String) -> Result<OpenStore, JobError> {
         let known = lock(&entry.stores).get(&url).cloned();
         if let Some(store) = known {
-            // ◆ A job has to see what is at the URL now, or a check would vouch for a folder that nobody finds again. One that hangs fails the job's own requests.
+            // ◆ A job must see what is at the URL now, or a verify would vouch for a displaced directory. A hung one fails the job's own requests.
             if !tokio::time::timeout(FOLDER_PATIENCE, store.is_displaced())
                 .await
                 .unwrap_or(false)
@@ -349,8 +346,7 @@ impl Vaults {
         Ok(lock(&entry.stores).entry(url).or_insert(store).clone())
     }
 
-    /// Opens the vault at the stores that its jobs share. If that fails, they are not kept. Each holds its folder
-    /// open, and would not see a disk that somebody mounts there later.
+    /// Opens the vault in its shared stores. On failure it drops them, because an open directory would hide a disk that is mounted there later.
     async fn open_shared(
         &self,
         lease: &LeaseVault,
@@ -375,7 +371,7 @@ impl Vaults {
         }
     }
 
-    /// Finds a vault with several stores, and opens nothing there: its key is not needed. Everything that is asked of the stores obeys the job's limits.
+    /// Checks the header of a vault with several stores, without needing its key. All store requests obey the job's limits.
     pub async fn find(
         &self,
         job: JobId,
@@ -409,7 +405,7 @@ impl Vaults {
         let backend = Arc::clone(&objects.backend);
         let ((header, header_hash), revisions) = match &objects.copies {
             None => {
-                // The store may be far away, so it is asked for both at once. Where no vault is, the header's error says so.
+                // Read both concurrently, because latency may be high. If there is no vault, the header's error is reported.
                 let reading = join(open_header(backend.as_ref(), &url), read_revisions(backend.as_ref()));
                 let (header, revisions) = reading.await;
                 (header?, Some(revisions?))
@@ -429,7 +425,7 @@ impl Vaults {
                 found: hex(&header_hash),
             });
         }
-        // A home may have no key file for the vault. Then this secret follows from a passphrase.
+        // If a home has no key file for the vault, this secret is derived from a passphrase.
         let unlock = Unlock::Slot(lease.key.clone());
         let opened = match revisions {
             Some(revisions) => open_keys_in(revisions, lease.id, &header_hash, &unlock).await,
@@ -442,7 +438,7 @@ impl Vaults {
         let keyed_by = listed.map(|copies| copies.listed().into_iter().collect());
         let keys = match (opened, &objects.copies) {
             (Err(_), Some(copies)) => {
-                // A damaged revision in one store hides the whole one in another.
+                // A damaged revision in one store may hide an intact one in another.
                 let open = |member: Member| {
                     let (hash, unlock) = (&header_hash, &unlock);
                     async move { open_keys(member.backend.as_ref(), lease.id, hash, unlock).await }
@@ -470,22 +466,22 @@ impl Vaults {
         })
     }
 
-    /// The worker's folder.
+    /// The worker's directory.
     pub fn worker(&self) -> &Path {
         self.folder.parent().unwrap_or(&self.folder)
     }
 
-    /// Disks that this worker writes in place.
+    /// The list of this worker's unfinished in-place restores.
     pub fn unfinished(&self) -> Unfinished {
         Unfinished::of(self.worker())
     }
 
-    /// Disks that this worker has begun to write in place and has not finished. Waits only a moment for disks that do not answer.
+    /// Disks whose in-place restore is unfinished. Waits only briefly for disks that do not answer.
     pub async fn unfinished_disks(&self) -> Vec<v1::UnfinishedDisk> {
         self.looks.disks(self.unfinished()).await
     }
 
-    /// Where marks wait that do not fit into memory.
+    /// The directory for marks that do not fit into memory.
     pub fn spill_folder(&self) -> PathBuf {
         self.folder.with_file_name("marks")
     }
@@ -494,13 +490,10 @@ impl Vaults {
         self.folder.join(vault.to_string())
     }
 
-    /// The index of a vault under the cluster's claim. It is open already, or is opened from the disk, or is made again
-    /// from the store if it cannot be believed.
+    /// Opens the vault's index under the cluster's claim, and rebuilds it from the store if it cannot be trusted.
+    /// The work continues if the job ends, so that the next job can use the result.
     ///
-    /// This goes on even if the job that needs it ends, so that the next job can use the result.
-    ///
-    /// # Errors
-    /// [`JobError::IndexBusy`] while jobs of an earlier claim have it; those of the store and of the database.
+    /// Fails with [`JobError::IndexBusy`] while jobs of an earlier claim use the index.
     pub async fn index(&self, vault: &JobVault, claim: ListedClaim) -> Result<Arc<LocalIndex>, JobError> {
         let shared = Arc::clone(&vault.entry.index).lock_owned().await;
         let (stamp, path) = (index::stamp(vault.vault.id, claim), self.index_path(vault.vault.id));
@@ -514,9 +507,9 @@ impl Vaults {
         finished(opening.await).unwrap_or(Err(JobError::Worker(crate::error::WorkerError::Interrupted)))
     }
 
-    /// The index of a vault, if it is open or can be believed. For readers, because a new index is not worth the work to them.
+    /// The vault's index, if it is usable without a rebuild. For readers, to whom a rebuild is not worth its cost.
     pub async fn index_if_kept(&self, vault: &JobVault, claim: ListedClaim) -> Option<Arc<LocalIndex>> {
-        // Do not wait for an index that is being made.
+        // Do not wait for a rebuild.
         let mut shared = Arc::clone(&vault.entry.index).try_lock_owned().ok()?;
         let stamp = index::stamp(vault.vault.id, claim);
         if let Some((_, index)) = shared.open.as_ref().filter(|(of, _)| *of == stamp) {
@@ -546,7 +539,7 @@ impl Vaults {
     pub fn close_idle(&self, now: Instant) {
         let mut closed = Vec::new();
         lock(&self.entries).retain(|_, entry| {
-            // Somebody is opening it, so it is in use.
+            // A job is opening it.
             let Ok(mut shared) = entry.index.try_lock() else {
                 return true;
             };
@@ -575,7 +568,7 @@ impl Vaults {
     }
 }
 
-/// Whether the revision of the keys that was opened is the newest one. ◆ A newer one may be damaged where it was read. Then other stores may need it.
+/// Whether the opened key revision is the newest. ◆ A newer one may be damaged in the store that was read, and other stores may need it.
 fn has_newest(keys: &Opened) -> bool {
     let number = |name: &str| names::parse_key_revision(name).map(|(number, _)| number);
     let opened = number(&keys.revision.object_name());
@@ -593,7 +586,7 @@ fn check_vault(lease: &LeaseVault, header: &Header, url: String) -> Result<(), J
     }
 }
 
-/// The header in one of several stores, if it is the one that the log knows.
+/// Reads the header from one of several stores, and checks it against the log's hash.
 async fn whole_header(
     backend: Arc<dyn Backend>,
     url: &str,
@@ -635,7 +628,7 @@ async fn open_index(
                 shared.open = Some((stamp, Arc::clone(&index)));
                 return Ok(index);
             }
-            // A call of a job that has ended may use it for another moment.
+            // A call of a finished job may hold the lock a little longer.
             Err(error) if is_locked(&error) && tries < LOCK_TRIES => tokio::time::sleep(LOCK_PAUSE).await,
             Err(error) if is_locked(&error) => return Err(JobError::IndexBusy),
             Err(error) => return Err(error.into()),
@@ -643,7 +636,7 @@ async fn open_index(
     }
 }
 
-/// The list of packs for an index that is opened. If it is lost, or in a store that does not answer, the index tells sessions that know of it nothing.
+/// Reads the pack list for an index. If it is lost or unreachable, the index answers `new` to sessions that know of that list.
 pub(crate) async fn read_list(vault: &Vault, list: Option<KnownList>) -> tresor_storage::Result<Option<Arc<ByList>>> {
     let Some(list) = list else { return Ok(None) };
     match list.read(vault).await {

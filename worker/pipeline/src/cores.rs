@@ -1,4 +1,4 @@
-//! Threads for computing, as many as the job may use cores. So cutting and compressing never use more, and do not wait for sleeping threads.
+//! A job's thread pool for CPU work. Cutting and compressing never exceed the job's cores, and do not queue behind blocked threads.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -10,16 +10,16 @@ use tokio::sync::oneshot;
 
 use crate::error::WorkerError;
 
-/// Threads for work that never waits. What is given first begins first.
+/// A FIFO pool for work that never blocks.
 #[derive(Debug)]
 pub struct Cores {
     threads: rayon_core::ThreadPool,
-    /// Nanoseconds of all calls that have ended.
+    /// Total nanoseconds of all finished calls.
     worked: Arc<AtomicU64>,
 }
 
 impl Cores {
-    /// Starts that many threads, one at least.
+    /// Starts `count` threads, at least one.
     pub fn new(count: usize) -> Result<Self, WorkerError> {
         let threads = rayon_core::ThreadPoolBuilder::new()
             .num_threads(count.max(1))
@@ -34,15 +34,12 @@ impl Cores {
         self.threads.current_num_threads()
     }
 
-    /// How long they have worked, all together. What is not done yet does not count.
+    /// The total run time of all finished calls.
     pub(crate) fn worked(&self) -> Duration {
         Duration::from_nanos(self.worked.load(Ordering::Relaxed))
     }
 
-    /// Begins `call` as soon as a core is free, whether or not the future is polled. If the future is dropped the call still ends, unheard.
-    ///
-    /// # Panics
-    /// The future panics as the call did.
+    /// Runs `call` as soon as a core is free, even if the future is never polled or is dropped. A panic in `call` propagates to the future.
     pub fn run<T, F>(&self, call: F) -> impl Future<Output = T> + Send + use<T, F>
     where
         T: Send + 'static,
@@ -55,7 +52,7 @@ impl Cores {
             let answer = catch_unwind(AssertUnwindSafe(call));
             let took = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);
             worked.fetch_add(took, Ordering::Relaxed);
-            // Perhaps nobody waits for the result any more.
+            // The future may have been dropped.
             let _ = done_in.send(answer);
         });
         async move {

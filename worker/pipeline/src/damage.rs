@@ -42,7 +42,7 @@ pub fn of_packs(all: impl IntoIterator<Item = PackId>) -> Damage {
     all.into_iter().map(|pack| packs(pack, pack)).collect()
 }
 
-/// What a reader met in one of several stores.
+/// The damage that a reader met in one of several stores.
 pub fn of_harm(harm: &Harm) -> Damage {
     match harm.frame {
         Some(offset) => std::iter::once(Span::of_frame(frame_at(harm.pack, offset))).collect(),
@@ -58,7 +58,7 @@ pub fn is_in(damage: &Damage, pack: PackId) -> bool {
     spans.get(next).is_some_and(|span| span.first <= whole.last)
 }
 
-/// Spans that lie in one pack, with that pack. Others are left out: there was too much damage to list, so they also name packs without any.
+/// The spans that lie within one pack, with that pack. Wider spans summarise too much damage to list, and also cover intact packs.
 pub fn by_pack(damage: &Damage) -> impl Iterator<Item = (PackId, Span)> {
     damage.spans().iter().filter_map(|span| {
         let (first, last) = (pack_of(span.first), pack_of(span.last));
@@ -77,7 +77,7 @@ pub fn found(marks: &Marks) -> Damage {
 
 pub fn of_catalogue(catalogue: &Catalogue) -> Damage {
     Damage::from_bytes(&catalogue.damage).unwrap_or_else(|error| {
-        // This object was written in this state, by a defect of its writer. The next verify reports it again.
+        // Only a bug in the writer can cause this. The next verify reports the damage again.
         tracing::error!(%error, "cannot read the list of known damage in the vault's catalogue");
         Damage::default()
     })

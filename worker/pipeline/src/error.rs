@@ -11,49 +11,34 @@ use crate::index::OpenError;
 use crate::sink::SinkError;
 use crate::source::SourceError;
 
-/// Why a job failed.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    /// The store or what is in it.
     #[error(transparent)]
     Storage(#[from] tresor_storage::Error),
-    /// The disk that is read.
     #[error("could not read disk {disk}")]
     Source {
-        /// Its name.
         disk: String,
-        /// What happened.
         source: SourceError,
     },
-    /// The disk that is written.
     #[error("could not write disk {disk}")]
     Sink {
-        /// Its name.
         disk: String,
-        /// What happened.
         source: SinkError,
     },
-    /// Who decides.
     #[error(transparent)]
     Control(#[from] ControlError),
-    /// The home and its vaults.
     #[error(transparent)]
     Home(#[from] HomeError),
     /// An error of a crate that builds on the pipelines. [`Self::component`] returns it by its type.
     #[error(transparent)]
     Component(ComponentError),
-    /// The disk was written to while it was read.
     #[error("disk {disk} changed while it was read: {why}")]
     Changed {
-        /// Its name.
         disk: String,
-        /// How that is known.
         why: String,
     },
-    /// The system gives no more threads.
     #[error("could not start threads: {0}")]
     Threads(String),
-    /// Told to stop.
     #[error("interrupted")]
     Interrupted,
 }
@@ -78,7 +63,6 @@ impl Error for ComponentError {
 }
 
 impl WorkerError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Storage(e) => e.kind(),
@@ -92,7 +76,6 @@ impl WorkerError {
         }
     }
 
-    /// Wraps the error of a component.
     pub fn of_component(kind: Kind, error: impl Error + Send + Sync + 'static) -> Self {
         let error = Box::new(error);
         Self::Component(ComponentError { kind, error })
@@ -114,7 +97,7 @@ impl WorkerError {
     }
 }
 
-/// What went wrong in the storage, without what was being done.
+/// The storage error without its `While` context.
 pub fn cause(error: &tresor_storage::Error) -> &tresor_storage::Error {
     match error {
         tresor_storage::Error::While(_, source) => cause(source),
@@ -131,7 +114,7 @@ impl From<OpenError> for WorkerError {
     }
 }
 
-/// Errors that become one of `$to` as another one that does.
+/// Implements `From<$kind>` for `$to` by converting through `$through`.
 #[macro_export]
 macro_rules! from_through {
     ($to:ty, $through:ty: $($kind:ty),+) => {$(

@@ -8,10 +8,9 @@ use tresor_vocabulary::durable;
 
 use crate::control::ControlError;
 
-/// Largest file read.
 const LENGTH_MAX: usize = 64 << 10;
 
-/// Names the file and what was tried with it.
+/// Wraps an I/O error with the operation and the path.
 pub fn trouble(what: &'static str, path: &Path, source: io::Error) -> ControlError {
     ControlError::Home {
         what,
@@ -20,7 +19,6 @@ pub fn trouble(what: &'static str, path: &Path, source: io::Error) -> ControlErr
     }
 }
 
-/// A file that is not what was written there.
 pub fn damaged(path: &Path, why: impl Into<String>) -> ControlError {
     ControlError::Damaged {
         path: path.display().to_string(),
@@ -28,23 +26,23 @@ pub fn damaged(path: &Path, why: impl Into<String>) -> ControlError {
     }
 }
 
-/// Bytes that a user who is not root may still write into a folder. Waits for its disk.
+/// The bytes available to non-root users in a directory. Blocks on its disk.
 pub fn free(folder: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(folder)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Makes a folder that only its owner may enter, durably, with what is missing above it.
+/// Durably creates a directory that only its owner may enter, and any missing parents.
 pub fn make_folder(path: &Path) -> Result<(), ControlError> {
     durable::make_folder(path).map_err(|e| trouble("could not make the folder", path, e))
 }
 
-/// Writes a file durably in place of whatever has its name. Callers hold a lock under which nobody else writes this name.
+/// Durably replaces a file. The caller must hold a lock that excludes other writers of this path.
 pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), ControlError> {
     durable::replace(path, bytes).map_err(|e| trouble("could not write", path, e))
 }
 
-/// Reads a small file whole; `None` when there is none.
+/// Reads a small file, or returns `None` if it is missing.
 pub fn read(path: &Path) -> Result<Option<String>, ControlError> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -59,7 +57,7 @@ pub fn read(path: &Path) -> Result<Option<String>, ControlError> {
     }
 }
 
-/// Removes a file durably; one that is not there is removed already.
+/// Durably removes a file. A missing file is no error.
 pub fn remove(path: &Path) -> Result<(), ControlError> {
     durable::remove(path).map_err(|e| trouble("could not remove", path, e))
 }

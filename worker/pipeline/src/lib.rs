@@ -28,7 +28,7 @@
 //! # Speed
 //!
 //! Segments are looked up in parallel and ordered afterwards, so cutting hides the index's latency. Idle cores compress harder, up to zstd
-//! level 8. A backup judges its cores over a whole upload, because they work in bursts before a slow store.
+//! level 8. A backup measures CPU load over a whole upload, because a slow store makes the cores work in bursts.
 //!
 //! On the benchmark's disks, these ideas gain little or nothing:
 //!

@@ -1,4 +1,4 @@
-//! The stores of a vault as whoever asks for objects has them: one, or several as one.
+//! Presents a vault's stores, one or several, as a single backend.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,17 +11,14 @@ use tresor_storage::backend::{Backend, BackendError, Copies, Listed, Member, Ope
 use tresor_storage::vault::Vault;
 use tresor_vocabulary::causes::chain;
 
-/// What an attempt asks for objects of a vault.
 pub struct Objects {
     pub backend: Arc<dyn Backend>,
     pub copies: Option<Arc<Copies>>,
 }
 
 impl Objects {
-    /// What a process asks that only reads, and goes on without its worker. `stores` has the numbers and URLs of a vault's stores, in the order in which they are asked.
-    ///
-    /// # Errors
-    /// That of the first store, if none can be opened.
+    /// Opens the stores for a read-only process that outlives its worker. `stores` has their numbers and URLs, in read order.
+    /// If none opens, returns the first store's error.
     pub fn to_read(
         stores: &[(u16, String)],
         main: u16,
@@ -59,7 +56,7 @@ impl Objects {
         })
     }
 
-    /// The vault in these stores. `open` makes it of one backend.
+    /// The vault in these stores. `open` builds it from one backend.
     pub fn vault(self, open: impl FnOnce(Arc<dyn Backend>) -> Vault) -> Vault {
         let vault = open(self.backend);
         match self.copies {
@@ -69,7 +66,7 @@ impl Objects {
     }
 }
 
-/// A store that this process cannot ask, and why.
+/// A stand-in for a store that could not be opened. Every call fails with the reason.
 pub struct Shut(pub String);
 
 impl Shut {

@@ -1,4 +1,4 @@
-//! A disk of a recovery point, read at any place.
+//! Random-access reads of a disk in a recovery point.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,16 +18,16 @@ use crate::blocking::lock;
 use crate::nbd::server::{ExportError, Exported};
 pub use crate::nbd::server::{Piece, Stretch};
 
-/// Leaves that are kept, about 10 KB each: reads of a machine that boots come back to the same places.
+/// Cached leaves, about 10 KB each. A booting VM reads the same regions repeatedly.
 const LEAVES_KEPT: usize = 256;
 /// Leaves or chunks of one read that are fetched at once.
 const IN_FLIGHT: usize = 16;
 
-/// A disk of a recovery point. Everything that it gives was checked by tag and by name.
+/// A disk of a recovery point. All returned data is verified by authentication tag and chunk id.
 pub struct PointDisk {
     reader: Arc<VaultReader>,
     tree: Tree,
-    /// By segment; the one that was used last is the last.
+    /// An LRU cache by segment, most recently used last.
     leaves: Mutex<Vec<(u64, Arc<Leaf>)>>,
 }
 
@@ -88,7 +88,6 @@ fn parts(leaf: &Leaf, range: Range<u64>) -> Vec<Part> {
 }
 
 impl PointDisk {
-    /// Opens a disk; reads nothing yet.
     pub fn new(reader: Arc<VaultReader>, root: Root) -> Self {
         let source: Arc<dyn NodeSource> = Arc::clone(&reader) as _;
         Self {
@@ -98,12 +97,11 @@ impl PointDisk {
         }
     }
 
-    /// The vault that has it.
     pub fn vault(&self) -> &Arc<Vault> {
         self.reader.vault()
     }
 
-    /// Its bytes.
+    /// In bytes.
     pub fn size(&self) -> u64 {
         self.tree.root().size
     }
@@ -145,13 +143,7 @@ impl PointDisk {
         Ok(found.concat())
     }
 
-    /// Reads exactly so many bytes.
-    ///
-    /// # Errors
-    /// Those of the store. Damage, if no copy of a chunk is whole.
-    ///
-    /// # Panics
-    /// When the range reaches beyond the disk.
+    /// Reads exactly `length` bytes. Fails if no copy of a chunk is intact. Panics if the range reaches beyond the disk.
     pub async fn read(&self, offset: u64, length: u64) -> Result<Vec<Piece>> {
         let end = offset.checked_add(length).filter(|end| *end <= self.size());
         let end = end.expect("whoever asks checks the range");
@@ -178,10 +170,7 @@ impl PointDisk {
         Err(wrong).doing(|| format!("read chunk {}", chunk.id))
     }
 
-    /// Which parts of a range have data. Neighbours differ.
-    ///
-    /// # Errors
-    /// As for [`Self::read`].
+    /// The alternating data and hole stretches of a range.
     pub async fn stretches(&self, range: Range<u64>) -> Result<Vec<Stretch>> {
         let range = range.start..range.end.min(self.size());
         let mut stretches: Vec<Stretch> = Vec::new();
@@ -195,10 +184,7 @@ impl PointDisk {
         Ok(stretches)
     }
 
-    /// Fetches what a read of this range will need, as long as the reader has room for it. A frame that is not found is left to the read, which looks elsewhere.
-    ///
-    /// # Errors
-    /// Those of the store.
+    /// Prefetches a range into the reader's cache, as far as it fits. Missing frames are left to the read, which looks for other copies.
     pub async fn fetch(&self, range: Range<u64>) -> Result<()> {
         let range = range.start..range.end.min(self.size());
         let parts = self.parts(range).await?;

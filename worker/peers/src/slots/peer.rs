@@ -10,30 +10,29 @@ use super::wire::{Asked, Changed};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// Nobody answered in time. Whether a change was made is not known; it may be sent again.
+    /// The call timed out. A change may or may not have been applied, and may be retried.
     #[error("no answer: {0}")]
     Unreachable(String),
-    /// The session is over, or the vault is another cluster's.
+    /// The session has ended, or the vault belongs to another cluster.
     #[error("{0}")]
     Fenced(String),
-    /// What was asked is not done for anybody.
+    /// The request is invalid.
     #[error("{0}")]
     Refused(String),
-    /// It could not be done now.
+    /// A temporary failure.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Ids with the places of their chunks or nodes.
 pub(crate) type Entries = Vec<(Asked, Location)>;
-/// What is known about each id. None if its slot is not held under the named grant.
+/// One answer per id: `None` if the owner does not hold its slot under the named grant.
 pub(crate) type Answers = Result<Vec<Option<Answer>>, PeerError>;
-/// For each id how its change went.
+/// One result per id.
 pub(crate) type Changes = Result<Vec<Changed>, PeerError>;
-/// Damaged packs, and frames of packs.
+/// Damaged packs, each with the offset of the frame if only one frame is damaged.
 pub(crate) type Damaged = Vec<(PackId, Option<u32>)>;
 
-/// The port of an owner of slots: one try of each call.
+/// The calls to a slot owner. Implementations do not retry.
 #[async_trait]
 pub trait SlotPeer: Send + Sync + 'static {
     async fn lookup(&self, vault: VaultId, session: IndexSession, asked: Vec<Asked>, holder: u64) -> Answers;
@@ -43,6 +42,6 @@ pub trait SlotPeer: Send + Sync + 'static {
     async fn add_damage(&self, vault: VaultId, cluster: ClusterId, damage: Damaged) -> Result<(), PeerError>;
     async fn damage(&self, vault: VaultId, cluster: ClusterId) -> Result<Damaged, PeerError>;
     async fn count(&self, vault: VaultId, cluster: ClusterId) -> Result<u64, PeerError>;
-    /// The encoded list of a vault's packs that it made after the grant `wave`.
+    /// The encoded listing of a vault's packs, taken after the grant `wave`.
     async fn packs(&self, vault: VaultId, wave: u64) -> Result<Bytes, PeerError>;
 }

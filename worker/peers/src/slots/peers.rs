@@ -16,17 +16,17 @@ use super::remote::Remote;
 use super::revoked::Revoked;
 use crate::blocking::lock;
 
-/// How long an owner that did not answer is left alone: its ids are new until then, and nobody waits for it. Twice as long each time, up to a lease.
+/// Backoff after an owner did not answer; its ids count as new meanwhile. It doubles with each failure, up to the length of a lease.
 const SUSPENDED: Duration = Duration::from_secs(3);
 const SUSPENDED_MAX: Duration = Duration::from_secs(30);
 
-/// Makes channels to other workers.
+/// Connects to other workers.
 pub trait Dial: Send + Sync + 'static {
-    /// The slots of a worker at an address; none if that is no address.
+    /// Returns `None` if the owner's address is invalid.
     fn dial(&self, owner: &SlotOwner) -> Option<Arc<dyn SlotPeer>>;
 }
 
-/// Over TLS, with this worker's certificate: whoever answers there must be that worker.
+/// Connects over TLS with this worker's certificate, and verifies that the peer is the expected worker.
 #[derive(Clone)]
 pub struct TlsDial {
     pub identity: SharedIdentity,
@@ -34,7 +34,7 @@ pub struct TlsDial {
 }
 
 impl TlsDial {
-    /// A channel to a worker at its address; none if that is no address.
+    /// Returns `None` if the address is invalid.
     pub fn channel(&self, worker: WorkerId, serves: &str) -> Option<Channel> {
         let current = self.identity.current();
         let name = PeerName {
@@ -64,7 +64,7 @@ struct Known {
     serves: String,
     peer: Arc<dyn SlotPeer>,
     suspended: Option<Instant>,
-    /// Times in a row that it was.
+    /// Consecutive suspensions.
     failures: u32,
 }
 
@@ -85,7 +85,7 @@ impl Peers {
         }
     }
 
-    /// Whom to ask; none while it is left alone.
+    /// The peer for an owner, or `None` while it is suspended.
     pub fn of(&self, owner: &SlotOwner) -> Option<Arc<dyn SlotPeer>> {
         if owner.worker == self.me {
             return Some(Arc::new(self.own.clone()));
@@ -110,13 +110,13 @@ impl Peers {
         Some(peer)
     }
 
-    /// It did not answer: it is left alone for a moment. Returns whether that is news.
+    /// Suspends an owner that did not answer. Returns false if it is unknown or already suspended.
     pub(crate) fn suspend(&self, worker: WorkerId) -> bool {
         let now = Instant::now();
         match lock(&self.known).get_mut(&worker) {
             Some(peer) => {
                 if peer.suspended.is_some_and(|until| now < until) {
-                    // Somebody asked before this was known.
+                    // The failed call began before the suspension.
                     return false;
                 }
                 let time = SUSPENDED * 1_u32.checked_shl(peer.failures.min(8)).unwrap_or(1);
@@ -135,7 +135,7 @@ impl Peers {
         }
     }
 
-    /// Forgets channels to workers that own nothing any more.
+    /// Drops the channels to workers that no longer own slots.
     pub fn keep(&self, owners: &[SlotOwner]) {
         lock(&self.known).retain(|worker, _| owners.iter().any(|owner| owner.worker == *worker));
     }

@@ -1,4 +1,4 @@
-//! Makes the entries of newly granted slots from the store. It reads checkpoints, and the footers of packs that no checkpoint has.
+//! Rebuilds the entries of newly granted slots from the store. It reads checkpoints, and the footers of packs that no checkpoint covers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,16 +24,16 @@ use crate::error::cause;
 use crate::index;
 use crate::vaults::SlotVault;
 
-/// One rebuild: slots of a vault.
+/// One rebuild of a vault's slots.
 pub(super) struct Work {
     pub(super) vault_id: VaultId,
     pub(super) vault: SlotVault,
     pub(super) owned: Arc<OwnedVault>,
     pub(super) damage: Arc<Damage>,
-    /// ◆ Given out before any list is made. If somebody reports later that a pack was not kept here, this loses the right to call the slots complete.
+    /// ◆ Issued before any pack listing. If this owner later fails to keep a pack's entries, it can no longer mark the slots complete.
     pub(super) filling: Filling,
     pub(super) map: SlotMap,
-    /// A list that was made for the grant may be older than packs that were not kept here.
+    /// List the packs here: the grant's shared listing may predate packs whose entries this owner failed to keep.
     pub(super) lists_alone: bool,
     pub(super) me: WorkerId,
     pub(super) peers: Arc<Peers>,
@@ -103,8 +103,8 @@ impl Work {
         Ok(report)
     }
 
-    /// Damage that other owners noted. No checkpoint contains these notes, and they disappear with their owner. The log
-    /// knows what verifies found. So these are only findings of rebuilds, and those for which the log had no room.
+    /// Fetches the damage records of other owners, which no checkpoint contains and which disappear with their owner.
+    /// The log has the verify results. So this adds only damage that rebuilds found, or that did not fit into the log.
     async fn learn_damage(&self) -> Result<(), tresor_storage::Error> {
         let cluster = self.owned.cluster;
         for owner in self.map.owners.iter().filter(|owner| owner.worker != self.me) {
@@ -123,7 +123,7 @@ impl Work {
         Ok(())
     }
 
-    /// The list of the vault's packs, made after the newest grant: by one owner of those that were granted something with it.
+    /// Lists the vault's packs after the newest grant. One owner in that grant takes the listing and shares it with the others.
     async fn list(&self, vault: &Vault) -> Result<PackList, tresor_storage::Error> {
         let wave = self.map.version;
         let lister = self.map.lister(wave).filter(|_| !self.lists_alone);

@@ -18,15 +18,15 @@ use super::wire::{self, Asked, Malformed};
 use crate::client::{self, request};
 use crate::port::CallError;
 
-/// How long an answer about 512 ids may take: a thousand times the usual time. After that the caller stores the chunks as new.
+/// Timeout for a lookup of 512 ids, a thousand times the usual latency. After it the caller stores the chunks as new.
 const LOOKUP: Duration = Duration::from_secs(3);
-/// How long a change may take: it waits for the disk.
+/// Timeout for a change, which waits for the owner's disk.
 const CHANGE: Duration = Duration::from_secs(10);
-/// How long a piece of a list may take, after the list was made.
+/// Timeout for each message of a finished pack listing.
 const PIECE: Duration = Duration::from_secs(30);
-/// How long a list of packs may take to be made.
+/// Timeout for the owner to list the packs.
 const LIST: Duration = Duration::from_secs(330);
-/// Largest list of packs taken: ten million packs of a million sessions.
+/// Largest accepted pack listing: ten million packs of a million sessions.
 const LIST_MAX: usize = 256 << 20;
 
 pub(super) struct Remote {

@@ -1,4 +1,4 @@
-//! Remembers in memory, for a limited time, which session is about to store which chunk. Nothing depends on it: a lost reservation costs a duplicate.
+//! Tracks in memory, for a limited time, which session is about to store which chunk. It is advisory: a lost reservation only costs a duplicate.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -10,12 +10,12 @@ use tresor_storage::index::Answer;
 
 use crate::blocking::lock;
 
-/// How long a reservation lasts. Its session puts a pack when it has 32 MiB of new data. At 1 MB/s of new data that takes half a minute.
+/// A session uploads a pack when it has 32 MiB of new data. At 1 MB/s of new data that takes half a minute.
 const LIFETIME: Duration = Duration::from_secs(60);
-/// Reservations of a vault at once: eight backups with two packs each under way have some 30,000. About 24 MB.
+/// Reservations per vault, about 24 MB. Eight backups with two packs in flight each need about 30,000.
 const RESERVATIONS_MAX: usize = 1 << 18;
 
-/// Chunks of a vault that somebody has said to store: each who reads for a session is one.
+/// The reserved chunks of a vault. Each worker that reads for a session is a separate holder.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations(Mutex<Table>);
 
@@ -28,26 +28,26 @@ struct Reservation {
 #[derive(Debug, Default)]
 struct Table {
     by_id: HashMap<ChunkId, Reservation>,
-    /// In the order in which they were made; with those that are gone or were made anew since.
+    /// In creation order. Includes stale entries of reservations that have ended or were made again.
     order: VecDeque<(Instant, ChunkId)>,
-    /// How often chunks were stored.
+    /// Number of calls of `settle`.
     stored: u64,
 }
 
-/// Chunks that are looked up for somebody.
+/// A lookup that reserves the new chunks.
 ///
-/// Another session may store a chunk after this one looked for it and before this one reserves it. Then neither the index answer nor a reservation shows it.
-/// So if any reservation ended meanwhile, the new ids are looked up once more. They are reserved by then, so nobody else starts to store them unnoticed.
+/// Another session may store a chunk between this lookup and the reservation. Then neither the index answer nor a reservation shows it.
+/// So if any reservation ended meanwhile, the new ids are looked up once more. They are reserved by then, so the race cannot repeat.
 #[derive(Debug)]
 pub(crate) struct Question<'a> {
     reservations: &'a Reservations,
     holder: u64,
-    /// To be looked up now.
+    /// The ids to look up next.
     open: Vec<ChunkId>,
-    /// Where these stand in the question.
+    /// The position in `answers` of each id in `open`.
     places: Vec<usize>,
     answers: Vec<Answer>,
-    /// [`Table::stored`], before anything was looked up.
+    /// [`Table::stored`] before the first lookup.
     stored: u64,
     is_reserved: bool,
 }
@@ -58,7 +58,7 @@ impl Question<'_> {
         (!self.open.is_empty()).then_some(&self.open)
     }
 
-    /// Takes the findings for [`Question::open`]. The caller has to store the new chunks from now on, unless another session is storing them already.
+    /// Takes the index's answers for [`Question::open`]. The caller must then store the new chunks, unless another session has reserved them.
     pub(crate) fn hear(&mut self, found: Vec<Answer>) {
         let places = std::mem::take(&mut self.places);
         let asked = places.into_iter().zip(std::mem::take(&mut self.open)).zip(found);
@@ -87,14 +87,14 @@ impl Question<'_> {
         }
     }
 
-    /// In the order in which was asked.
+    /// The answers, in the order of the requested ids.
     pub(crate) fn answers(self) -> Vec<Answer> {
         self.answers
     }
 }
 
 impl Reservations {
-    /// Begins to look ids up for `holder`; 0 is somebody who stores nothing.
+    /// Starts a lookup for `holder`. Holder 0 reserves nothing.
     pub(crate) fn ask(&self, ids: Vec<ChunkId>, holder: u64) -> Question<'_> {
         Question {
             reservations: self,
@@ -107,7 +107,7 @@ impl Reservations {
         }
     }
 
-    /// These are stored, and can be looked up: nobody reserves them any more.
+    /// Ends the reservations of chunks that are now stored and indexed.
     pub(crate) fn settle<'a>(&self, ids: impl Iterator<Item = &'a ChunkId>) {
         let mut table = self.table();
         table.stored += 1;
@@ -117,13 +117,13 @@ impl Reservations {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Advice: whatever a panic left is as good.
+        // Reservations are advisory, so a poisoned lock is harmless.
         lock(&self.0)
     }
 }
 
 impl Table {
-    /// Whether somebody else has reserved `id`; if nobody has, it is reserved for `holder` from now on.
+    /// Returns whether another holder has reserved `id`. If it is free, reserves it for `holder`.
     fn reserve(&mut self, id: ChunkId, holder: u64, now: Instant) -> bool {
         self.expire(now);
         match self.by_id.get(&id) {
@@ -144,7 +144,7 @@ impl Table {
         }
     }
 
-    /// It is stored already: `holder` is not to.
+    /// Drops the reservation of `holder` for a chunk that is already stored.
     fn release(&mut self, id: &ChunkId, holder: u64) {
         if self
             .by_id
@@ -234,7 +234,7 @@ mod tests {
         }
     }
 
-    /// What is answered and how many ids are looked up each time, of an index that knows `known`, and after the first look `later`, too.
+    /// Returns the answers and the number of ids in each lookup. The index knows `known`, and after the first lookup also `later`.
     fn ask(
         reservations: &Reservations,
         holder: u64,
@@ -286,7 +286,7 @@ mod tests {
         let reservations = Reservations::default();
         let new = || vec![Answer::New];
         let mut questions = [reservations.ask(vec![id(1)], A), reservations.ask(vec![id(1)], B)];
-        // A third one stored it after both had looked.
+        // A third session stored it after both lookups.
         reservations.settle([id(1)].iter());
         questions.iter_mut().for_each(|question| question.hear(new()));
         for mut question in questions {

@@ -1,11 +1,10 @@
-//! The index of a vault, as a session uses it. It asks for each id where the map says.
-//!
-//! It guarantees the following:
-//! 1. Nothing here fails a backup. If an owner is away, or no longer holds a slot, the ids count as new.
-//! 2. For each slot it remembers the *oldest* grant that answered `known`, accepted an insert, or said that it finds the entry itself. ◆ A commit names these
-//!    slots, and counts only if none of them was granted again. The session first asks again for slots that moved ([`Routed::moved`], [`Routed::ask_again`]).
-//! 3. ◆ An insert is sent until it is acknowledged. If the owner does not accept it within a few seconds, sending goes on beside the backup. The commit waits
-//!    for it for a limited time, and names the slots that never accepted. If an owner says that it cannot keep an entry, it has to find the entry itself.
+//! A session's view of a vault's distributed index. It routes each id to its slot's owner, and guarantees:
+//! 1. Nothing here fails a backup. If an owner is unreachable, or no longer holds a slot, the ids count as new.
+//! 2. For each slot it remembers the *oldest* grant that answered `known`, accepted an insert, or promised to recover the entry.
+//!   ◆ A commit names these slots, and succeeds only if none was granted again.
+//!   The session first revalidates the slots that moved ([`Routed::moved`], [`Routed::ask_again`]).
+//! 3. ◆ An insert is retried until it is acknowledged, after a few seconds in the background. The commit waits for a limited time,
+//!   and names the slots that never accepted. An owner that reports that it cannot keep an entry must recover the entry itself.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -32,41 +31,40 @@ use super::wire::{Asked, Changed, EPOCHS_MAX, IDS_MAX};
 use crate::backup::Shares;
 use crate::blocking::lock;
 
-/// How long an answer or a change may take, whoever is asked. This process's own disk may hang, too. Unit tests count duplicates, so no stall may end a call there.
+/// Timeouts for all owners, including this process, whose disk may hang too. Unit tests count duplicates, so a stall must not time out there.
 const LOOKUP: Duration = Duration::from_secs(if cfg!(test) { 180 } else { 3 });
 const CHANGE: Duration = Duration::from_secs(if cfg!(test) { 180 } else { 10 });
-/// How long an insert holds up its pack: an owner that lost its connection is there again by then.
+/// How long an insert blocks its pack: long enough for an owner to reconnect.
 const INSERT_PATIENCE: Duration = Duration::from_secs(3);
-/// The same while earlier packs are still waited for: their owner is late, and the others answer in less.
+/// The same while earlier inserts are still pending: one owner is known to be slow, and the others answer faster than this.
 const INSERT_PATIENCE_LATE: Duration = Duration::from_millis(200);
-/// Between two tries of an insert.
 const INSERT_PAUSE: Duration = Duration::from_millis(250);
 /// How long to try an insert in total. This is longer than a dead owner's lease and the next grant of its slots.
 const INSERT_TIME: Duration = Duration::from_secs(120);
-/// How soon owners are asked again where something is.
+/// Pause between retries of `locate`.
 const LOCATE_PAUSE: Duration = Duration::from_secs(1);
-/// How long to wait for a map that the log has and this worker lacks. It comes within a second, unless there is no coordinator.
+/// How long to wait for a slot map that the log has and this worker lacks. It arrives within a second if a coordinator is reachable.
 const NEWS: Duration = Duration::from_secs(15);
-/// Inserts that go on beside the backup. More wait: each holds the entries of a pack, some 100 KB.
+/// Most inserts in the background; further ones block. Each holds the entries of a pack, about 100 KB.
 const INSERTS_BESIDE: usize = 256;
 
-/// What answers to one reader of a session stand on.
+/// The grants on which one reader of a session relies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StandsOn {
     /// By slot, the oldest grant that answered `known` or an insert.
     pub(crate) epochs: BTreeMap<u16, u64>,
-    /// Slots that did not take an insert.
+    /// Slots that did not accept an insert.
     pub missing: SlotSet,
 }
 
 impl StandsOn {
-    /// ◆ Answers are noted in the order of their arrival, and that of a former owner may come last. Its grant is the one to remember.
+    /// ◆ Keeps the oldest grant, because a former owner's answer may arrive last.
     fn note(&mut self, slot: u16, epoch: u64) {
         let oldest = self.epochs.entry(slot).or_insert(epoch);
         *oldest = (*oldest).min(epoch);
     }
 
-    /// Slots that were granted anew since they answered: their ids are to be asked for again.
+    /// Slots that were granted again since they answered. Their ids must be looked up again.
     fn moved(&self, map: &SlotMap) -> SlotSet {
         let is_moved = |slot: u16, epoch: u64| map.grant(slot).is_none_or(|grant| grant.epoch != epoch);
         let moved = self.epochs.iter().filter(|(slot, epoch)| is_moved(**slot, **epoch));
@@ -79,20 +77,20 @@ struct Shared {
     cluster: ClusterId,
     peers: Arc<Peers>,
     views: Views,
-    /// The number under which new chunks are reserved. Two workers that read for one session have different ones.
+    /// The holder id for reservations. Two workers that read for one session have different ids.
     holder: u64,
     used: Mutex<StandsOn>,
 }
 
-/// Who gathers for an owner: for which session, and where the owner is.
+/// An owner's batcher, with the session and the owner's address for which it was created.
 type Gathering = (IndexSession, SlotOwner, Batcher);
-/// The index of a vault, for one session. Clones share what it remembers.
+/// The index of a vault, for one session. Clones share their state.
 #[derive(Clone)]
 pub struct Routed {
     shared: Arc<Shared>,
     batchers: Arc<Mutex<HashMap<WorkerId, Gathering>>>,
     inserts: Arc<tokio::sync::Mutex<JoinSet<()>>>,
-    /// How long to wait for owners that cannot say where something is.
+    /// How long `locate` waits for unavailable owners.
     patience: Duration,
 }
 
@@ -114,12 +112,12 @@ impl Routed {
         }
     }
 
-    /// For somebody who looks for a piece, and waits so long if owners are away. Their slots get others meanwhile.
+    /// Makes `locate` wait up to `patience` for unreachable owners, whose slots are reassigned meanwhile.
     pub fn waiting(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 
-    /// What a commit says now; none while slots have moved.
+    /// The slots to name in a commit, or `None` while moved slots need revalidation.
     pub fn index_use(&self) -> Option<IndexUse> {
         let (map, used) = (self.shared.views.map(), lock(&self.shared.used));
         used.moved(&map).is_empty().then(|| IndexUse {
@@ -129,14 +127,13 @@ impl Routed {
         })
     }
 
-    /// The slots on which this reader relies so far, for the worker that commits. Each has the oldest grant that
-    /// answered. Also those that did not accept an insert.
+    /// The grants on which this reader relies so far, and the slots that did not accept an insert, for the worker that commits.
     pub(crate) fn stands_on(&self) -> StandsOn {
         lock(&self.shared.used).clone()
     }
 
-    /// ◆ Takes over the answers that another reader of the session got. Returns when this worker's map is as new as
-    /// those answers, or after a while. Otherwise a newer grant would look like an old one.
+    /// ◆ Merges the grants on which another reader of the session relies.
+    /// It first waits, with a timeout, until this worker's map is as new as they are. Otherwise a newer grant would look like an old one.
     pub async fn take_over(&self, other: &StandsOn) {
         if let Some(newest) = other.epochs.values().max() {
             let mut views = self.shared.views.clone();
@@ -194,7 +191,7 @@ impl Routed {
 }
 
 impl Shared {
-    /// One question to one owner; whatever is wrong makes its ids new.
+    /// Sends one lookup to one owner. After any error its ids count as new.
     async fn look_up(&self, owner: &SlotOwner, session: IndexSession, asked: Vec<Asked>) -> Vec<Option<Answer>> {
         let count = asked.len();
         let Some(peer) = self.peers.of(owner) else {
@@ -240,7 +237,7 @@ impl Shared {
         groups
     }
 
-    /// Sends entries until each is acknowledged under the grant that is then in force; what is not, in the end, is noted.
+    /// Retries each entry until it is acknowledged under the current grant. After the timeout, records the remaining slots as missing.
     async fn insert(&self, session: IndexSession, entries: Vec<(ChunkId, Location)>, are_whole: bool) {
         let began = Instant::now();
         let mut left = entries;
@@ -249,7 +246,7 @@ impl Shared {
             let map = self.views.map();
             let whole_at = if is_first { map.version } else { 0 };
             left = self.insert_once(&map, session, left, whole_at).await;
-            // A slot that lacks entries is made again, however many it lacks.
+            // A slot that lacks any entry is rebuilt anyway, so stop sending to it.
             left.retain(|(id, _)| !lock(&self.used).missing.contains(slot_of(id)));
             if left.is_empty() {
                 return;
@@ -258,7 +255,7 @@ impl Shared {
                 break;
             }
             is_first = false;
-            // A newer grant explains why the slot was not held, or will explain it.
+            // Retry as soon as a newer map arrives: the slot may have moved.
             let mut views = self.views.clone();
             tokio::select! {
                 () = views.newer_than(map.version) => {}
@@ -272,7 +269,7 @@ impl Shared {
         }
     }
 
-    /// One try; returns what was not taken.
+    /// Returns the entries that were not accepted.
     async fn insert_once(
         &self,
         map: &SlotMap,
@@ -311,8 +308,7 @@ impl Shared {
                         match changed {
                             Changed::Taken => used.note(slot_of(&asked.id), asked.epoch),
                             Changed::Otherwise | Changed::NotHeld => left.push((asked.id, at)),
-                            // ◆ The owner finds the pack in the store. But the owner at the time of the commit may have
-                            // listed the packs before this one was put.
+                            // ◆ This owner finds the pack in the store. But the owner at commit time may have listed the packs before this upload.
                             Changed::NotKept => used.note(slot_of(&asked.id), asked.epoch),
                             Changed::NotNoted => {
                                 used.missing.insert(slot_of(&asked.id));
@@ -353,14 +349,13 @@ impl Shared {
     }
 }
 
-/// A call that ends.
 async fn within<T>(time: Duration, call: impl Future<Output = Result<T, PeerError>>) -> Result<T, PeerError> {
     tokio::time::timeout(time, call)
         .await
         .unwrap_or_else(|_| Err(PeerError::Unreachable(format!("nothing within {} s", time.as_secs()))))
 }
 
-/// Splits into messages: so many ids, and so many different grants.
+/// Splits into messages of at most `ids_max` ids and `EPOCHS_MAX` distinct grants.
 fn batches<T: Copy>(all: Vec<(Asked, T)>, ids_max: usize) -> Vec<Vec<(Asked, T)>> {
     let mut batches: Vec<Vec<(Asked, T)>> = Vec::new();
     let mut epochs: Vec<u64> = Vec::new();
@@ -416,7 +411,7 @@ impl Shares for Routed {
 }
 
 impl Routed {
-    /// What the owners find, for readers. None: nobody can say.
+    /// Locates chunks for readers. An answer is `None` if no owner gave one.
     async fn find(&self, ids: &[ChunkId]) -> Vec<Option<Answer>> {
         let shared = &self.shared;
         let map = shared.views.map();
@@ -476,7 +471,7 @@ impl ChunkIndex for Routed {
         Ok(answers)
     }
 
-    /// All entries of the packs that they name.
+    /// `entries` must hold all entries of the packs that they name.
     async fn insert(&self, session: IndexSession, entries: &[(ChunkId, Location)]) -> Result<(), IndexError> {
         self.insert_at_owners(session, entries.to_vec(), true).await;
         Ok(())
@@ -515,7 +510,7 @@ impl ChunkIndex for Routed {
         }
     }
 
-    /// Noted at every owner that answers, because every session asks all of them for it.
+    /// Records the damage at every reachable owner, because every session queries all of them.
     async fn add_damage(&self, pack: PackId, frame_offset: Option<u32>) -> Result<(), IndexError> {
         let shared = &self.shared;
         let noted = shared.at_all("note damage", |peer| {

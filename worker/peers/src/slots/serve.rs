@@ -18,15 +18,14 @@ use super::wire::MESSAGE_MAX;
 use crate::control::ControlError;
 use crate::listener::bind;
 
-/// Where workers listen for each other, unless they are told otherwise.
+/// The default port for calls between workers.
 pub const PORT: u16 = 7422;
 
-/// Where to listen, and what others are told.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listen {
-    /// The port; none: [`PORT`], or any that is free when it is taken.
+    /// `None` means [`PORT`], or any free port if that is in use.
     pub port: Option<u16>,
-    /// The host at which others reach it: a name, or an address.
+    /// The name or address that is advertised to other workers.
     pub host: String,
 }
 
@@ -40,12 +39,11 @@ pub enum ServeError {
     Folder(ControlError),
 }
 
-/// The host under which other machines reach this one. It follows from the way to the coordinators (`HOST:PORT`). None
-/// if the system knows no way to any of them. This looks up names, and sends nothing else.
+/// This host's address for other workers, derived from the route to the coordinators (`HOST:PORT`). `None` if there is no route.
+/// This resolves names, and sends nothing else.
 ///
-/// A coordinator on this machine is reached over loopback, also by its name if `/etc/hosts` says `127.0.1.1`, as on
-/// Debian. Other machines would find themselves there. So coordinators elsewhere count first, and then the name, which
-/// means this machine to all others. A loopback number means that the whole cluster is on one machine.
+/// A local coordinator is reached over loopback, even by name if `/etc/hosts` says `127.0.1.1`, as on Debian. Other hosts cannot use that.
+/// So remote coordinators come first, then the local one's name. A numeric loopback address means that the whole cluster is on one host.
 pub fn own_host(coordinators: &[String]) -> Option<String> {
     host_towards(coordinators, |address| Some(local_address(address)?.ip()))
 }
@@ -65,7 +63,7 @@ fn host_towards(coordinators: &[String], seen_by: impl Fn(&str) -> Option<IpAddr
     Some(if is_number { ip.to_string() } else { host.to_owned() })
 }
 
-/// The address of this host as `towards` would see it: what the system would send from. Nothing is sent.
+/// The source address that the system would use for `towards`. Nothing is sent.
 fn local_address(towards: &str) -> Option<SocketAddr> {
     use std::net::ToSocketAddrs as _;
     let to = towards.to_socket_addrs().ok()?.next()?;
@@ -78,7 +76,7 @@ fn local_address(towards: &str) -> Option<SocketAddr> {
     socket.local_addr().ok()
 }
 
-/// Listens; returns what others are told.
+/// Starts the server, and returns its advertised address.
 pub(super) async fn start(
     listen: &Listen,
     identity: &SharedIdentity,
@@ -130,7 +128,7 @@ pub(super) async fn start(
 mod tests {
     use super::*;
 
-    /// As the first of three hosts has it: its own name stands for loopback.
+    /// Routes on the first of three hosts, whose own name resolves to loopback.
     fn on_c1(address: &str) -> Option<IpAddr> {
         match address {
             "c1.example:7420" | "127.0.0.1:7420" | "127.9.9.1:7420" => Some(Ipv4Addr::LOCALHOST.into()),
@@ -149,7 +147,7 @@ mod tests {
         let elsewhere = Some(String::from("192.0.2.1"));
         assert_eq!(host(&["c1.example:7420", "c2.example:7420"]), elsewhere);
         assert_eq!(host(&["127.0.0.1:7420", "c2.example:7420"]), elsewhere);
-        // The others are away, or there are none.
+        // The other coordinators are unreachable, or there are none.
         let named = Some(String::from("c1.example"));
         assert_eq!(host(&["c1.example:7420", "c3.example:7420"]), named);
         assert_eq!(host(&["c1.example:7420"]), named);

@@ -1,4 +1,4 @@
-//! Serves the calls of `slots.proto` to other workers. The listener knows who calls, and this module checks what they send.
+//! Serves `slots.proto` to other workers. The listener authenticates callers, and this module validates their requests.
 
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
@@ -11,7 +11,7 @@ use super::peer::{PeerError, SlotPeer as _};
 use super::revoked::{Revoked, refused};
 use super::wire::{self, Changed, Malformed};
 
-/// Bytes of a list in one message.
+/// Bytes of a pack listing per message.
 const PIECE: usize = 1 << 20;
 
 #[derive(Clone)]
@@ -72,7 +72,7 @@ impl Slots for SlotService {
         Ok(Response::new(wire::answers(&answers)))
     }
 
-    /// Workers of earlier versions may ask for this. Nothing gets another place: packs go by lists, and what was moved is inserted like new chunks.
+    /// A no-op that workers of earlier versions may call. Pack lists now retire packs, and moved chunks are inserted like new ones.
     async fn replace(&self, request: Request<v1::SlotReplaceRequest>) -> Result<Response<v1::SlotChanged>, Status> {
         let message = self.callers.check(request)?;
         let asked = wire::asked(message.ask)?;

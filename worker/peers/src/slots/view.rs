@@ -42,7 +42,7 @@ impl Views {
         self.0.borrow_and_update().clone()
     }
 
-    /// Waits for a view that was not seen; for ever, when none will come.
+    /// Waits for an unseen view. Never returns if the sender is dropped.
     pub async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
             std::future::pending::<()>().await;

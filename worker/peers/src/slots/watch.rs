@@ -1,4 +1,4 @@
-//! Receives the slot map from coordinators, from the registration of a life to its end.
+//! Receives the slot map from coordinators during one incarnation of the worker.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::calls::PAUSES;
 use crate::limits::Limits;
 use crate::port::{CallError, Coordinator, Life, WatchUpdate};
 
-/// Follows for one life; ends when it is not the worker's last any more. Limits are taken; `heard` takes the rest.
+/// Watches the cluster until this incarnation is fenced. Applies limits, and passes the rest of each update to `heard`.
 pub async fn follow(coordinator: Arc<dyn Coordinator>, life: Life, limits: Arc<Limits>, heard: impl Fn(WatchUpdate)) {
     let mut backoff = Backoff::new(PAUSES);
     loop {
@@ -35,7 +35,7 @@ pub async fn follow(coordinator: Arc<dyn Coordinator>, life: Life, limits: Arc<L
             Err(error) => error,
         };
         if let CallError::Refused { kind: Kind::Fenced, .. } = error {
-            // The agent's own calls receive the same error, and begin another life.
+            // The agent's own calls receive the same error, and start a new incarnation.
             return;
         }
         let wait = backoff.pause();
@@ -50,7 +50,7 @@ pub(super) fn take(views: &Sender<View>, revoked: &Revoked, life: Life, update: 
         let mut is_changed = view.life != Some(life);
         view.life = Some(life);
         if let Some(map) = update.slots {
-            // Another coordinator may know less than the one before.
+            // After a reconnect, the new coordinator may lag behind the previous one.
             let is_older = (map.version, map.applied) < (view.map.version, view.map.applied);
             if !is_older && *view.map != map {
                 view.map = Arc::new(map);

@@ -9,11 +9,11 @@ use tresor_storage::ids::{ChunkId, ClusterId, Location, PackId, PartId, Writer};
 use tresor_storage::index::{Answer, IndexSession};
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
-/// Ids of one request: those of a pack.
+/// Most ids per request: those of one pack.
 pub(crate) const IDS_MAX: usize = PACK_CHUNKS_MAX;
 /// Largest message: the ids and locations of a pack.
 pub(crate) const MESSAGE_MAX: usize = IDS_MAX * (32 + 1 + 20 + 20) + (64 << 10);
-/// Notes of damage of one message.
+/// Most damage records per message.
 pub(crate) const DAMAGE_MAX: usize = 1 << 16;
 
 const ID: usize = 32;
@@ -24,7 +24,7 @@ const ROW: usize = 20;
 #[error("malformed: {0}")]
 pub struct Malformed(pub(crate) &'static str);
 
-/// One id with the grant under which its owner is asked.
+/// A chunk id with the epoch of the grant that the caller expects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Asked {
     pub id: ChunkId,
@@ -33,15 +33,15 @@ pub struct Asked {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Changed {
-    /// Taken, and synced.
+    /// Applied and synced.
     Taken,
-    /// It is not as it was said to be.
+    /// Not applied. Only the obsolete `replace` call returns this.
     Otherwise,
-    /// Not held under that epoch.
+    /// The owner does not hold the slot under that epoch.
     NotHeld,
-    /// The slot is held, but the owner can keep nothing of the vault now. Do not send it again: the owner reads it from the store later.
+    /// The owner holds the slot but cannot write its index now. Do not retry: the owner reads the entry from the store later.
     NotKept,
-    /// As [`Self::NotKept`], and the owner cannot even write down that it lacks something: who sent it says so in its commit.
+    /// As [`Self::NotKept`], but the owner cannot even persist that entries are missing. The sender reports that in its commit.
     NotNoted,
 }
 
@@ -64,7 +64,7 @@ pub fn ask(asked: &[Asked]) -> v1::SlotAsk {
     }
 }
 
-/// Grants that one message can name.
+/// Most distinct grants per message.
 pub(crate) const EPOCHS_MAX: usize = 256;
 
 pub fn asked(message: Option<v1::SlotAsk>) -> Result<Vec<Asked>, Malformed> {
@@ -116,7 +116,6 @@ pub(crate) fn session_of(message: Option<v1::SlotSession>) -> Result<(VaultId, I
     Ok((vault_of(&message.vault)?, session))
 }
 
-/// A writer's 24 bytes.
 pub fn writer(writer: Writer) -> [u8; WRITER] {
     let mut bytes = [0; WRITER];
     let numbers = [writer.cluster.0, writer.session.0, writer.part.0];
@@ -191,7 +190,6 @@ pub(crate) fn locations_of(message: Option<v1::Locations>) -> Result<Vec<Locatio
         .collect()
 }
 
-/// Pairs ids with locations; as many of both.
 pub(crate) fn located(asked: Vec<Asked>, locations: Vec<Location>) -> Result<Vec<(Asked, Location)>, Malformed> {
     if asked.len() != locations.len() {
         return Err(Malformed("a location for each id"));
@@ -199,7 +197,7 @@ pub(crate) fn located(asked: Vec<Asked>, locations: Vec<Location>) -> Result<Vec
     Ok(asked.into_iter().zip(locations).collect())
 }
 
-/// An answer, or none where the slot is not held.
+/// Encodes lookup answers. `None` means that the slot is not held.
 pub fn answers(answers: &[Option<Answer>]) -> v1::SlotLookupResponse {
     let kind = |answer: &Option<Answer>| match answer {
         Some(Answer::New) => 0,

@@ -1,4 +1,4 @@
-//! Small files that are kept with a point, such as the definition of its machine. They are durable before the manifest that names them.
+//! Small files that are stored with a point, such as its VM's definition. They are durable before the manifest that names them.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const PART: usize = (GRAIN * CHUNK_GRAINS_MAX) as usize;
 
 /// Stores the files of a new point.
 ///
-/// ◆ What the parent has is not stored again: the parent is pinned. All else is, whatever the index says. So no answer of an index has to hold until the commit.
+/// ◆ It reuses only chunks of the parent, which is pinned. It ignores the index, so no index answer has to stay valid until the commit.
 pub(super) async fn put(
     with: &Moves<'_>,
     request: &BackupRequest,
@@ -35,7 +35,7 @@ pub(super) async fn put(
     for (name, file) in &request.files {
         for part in file.chunks(PART) {
             let mut plain = part.to_vec();
-            // A chunk is whole grains.
+            // Pad the chunk to whole grains.
             plain.resize(part.len().next_multiple_of(GRAIN as usize), 0);
             let id = vault.ids.chunk(&plain);
             let known = known(request, id);
@@ -65,14 +65,14 @@ pub(super) async fn put(
     Ok(attachments)
 }
 
-/// Where the parent has a part.
+/// The location of a part in the parent point.
 fn known(request: &BackupRequest, id: ChunkId) -> Option<Location> {
     let parent = request.parent.as_ref()?;
     let known = parent.attachments.iter().find(|known| known.id == id)?;
     Some(known.hint)
 }
 
-/// A file that is kept with a point; none: the point has no such file.
+/// Reads an attached file, or returns `None` if the point has no such file.
 pub async fn read(reader: &VaultReader, point: &Manifest, name: &str) -> Result<Option<Vec<u8>>> {
     let mut file = None;
     for part in &point.attachments {

@@ -1,6 +1,5 @@
-//! Takes the fingerprint of a segment that the host has in its page cache, and keeps none of its bytes.
-//!
-//! The bytes pass through a buffer that stays in the cache of a core. A whole segment would go out to memory and come back.
+//! Fingerprints a segment straight from the host's page cache, without keeping its bytes.
+//! The bytes pass through a buffer that fits into the CPU cache. A whole segment would spill to main memory.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -8,16 +7,15 @@ use std::ops::Range;
 use bytes::BytesMut;
 use tresor_storage::chunk::{Fingerprint, Fingerprinter};
 
-/// A piece takes half of the smallest second-level cache of today's servers.
+/// Half of the smallest L2 cache of current servers.
 const PIECE: usize = 128 << 10;
 
 thread_local! {
     static BUFFER: RefCell<BytesMut> = RefCell::new(crate::source::buffer(PIECE));
 }
 
-/// The fingerprint of a segment of `length` bytes, which has zeros outside of `reads`. None: `read` did not fill a buffer.
-///
-/// `read` gets places within the segment. It sees the same ranges as a read of the whole segment, so both give the same fingerprint.
+/// Fingerprints a segment of `length` bytes that is zero outside of `reads`. Returns `None` if `read` could not fill a buffer.
+/// `read` gets offsets within the segment. It covers the same ranges as a normal read, so both give the same fingerprint.
 pub(super) fn print(
     prints: &Fingerprinter,
     length: u64,
@@ -44,7 +42,7 @@ pub(super) fn print(
     })
 }
 
-/// Where each piece of a range begins, and its length.
+/// The offset and length of each piece of a range.
 fn pieces(range: Range<u64>) -> impl Iterator<Item = (u64, usize)> {
     let end = range.end;
     range.step_by(PIECE).map(move |at| (at, PIECE.min((end - at) as usize)))

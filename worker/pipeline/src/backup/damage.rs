@@ -1,7 +1,7 @@
-//! The damage that a backup knows in its vault. The backup inherits no hints to damaged places, and does not believe an index that answers with them.
+//! Known damage in a vault. A backup inherits no hints to damaged locations, and ignores index answers that point to them.
 //!
-//! ◆ The index alone is not enough. It is lost with its disk, and an index made from footers takes damaged frames for
-//! good. So the coordinators' log or the vault's catalogue also provides the results of verifies.
+//! ◆ The index alone is not enough. It is lost with its disk, and an index rebuilt from footers treats damaged frames as intact.
+//! So the coordinators' log or the vault's catalogue also provides the verify results.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use crate::damage::frame_of;
 
 #[derive(Debug, Default)]
 pub struct KnownDamage {
-    /// As the index has noted it: frames, and whole packs.
+    /// Frames and whole packs that the index has recorded.
     noted: HashSet<(PackId, Option<u32>)>,
-    /// As whoever gave the work has it.
+    /// Verify results from the log or the catalogue.
     told: Arc<Damage>,
-    /// The newest list of packs, once somebody needed it.
+    /// The newest pack list, loaded lazily.
     list: OnceCell<Option<List>>,
 }
 
 impl KnownDamage {
-    /// Collects the damage in the index and the damage known otherwise. If the index does not answer, more checks are needed, but the backup goes on.
+    /// Combines the index's damage records with `told`. If the index does not answer, more checks are needed, but the backup goes on.
     pub async fn gather(index: &dyn ChunkIndex, told: &Arc<Damage>) -> Self {
         let noted = index.damage().await.unwrap_or_else(|error| {
             tracing::warn!(%error, "the index does not list known damage");
@@ -46,20 +46,20 @@ impl KnownDamage {
         self.noted.is_empty() && self.told.is_empty()
     }
 
-    /// Whether what lies there must not be relied on.
+    /// Whether a location may be damaged.
     pub fn harms(&self, at: Location) -> bool {
         let is_noted =
             || self.noted.contains(&(at.pack, None)) || self.noted.contains(&(at.pack, Some(at.frame_offset)));
         !self.is_empty() && (is_noted() || self.told.has(frame_of(&at)))
     }
 
-    /// Those of a parent's hints that lead into the damage.
+    /// The parent's hints that lead to damage.
     ///
-    /// ◆ A cycle may have moved a piece, and then the damage is where the piece is now. Without this, the new point relies on the damaged copy though its data
-    /// are at hand, and so does each point after it.
+    /// ◆ Garbage collection may have moved a piece, so its current location is checked too.
+    /// Otherwise this point and all later ones would rely on a damaged copy, although the disk still has the data.
     ///
-    /// ◆ Between the end of the moves and the deletion, nothing in the store leads to where the pieces of a gone pack are. They may be damaged there by now. So
-    /// nobody inherits hints into such a pack.
+    /// ◆ Between the end of the moves and the deletion, nothing in the store says where the pieces of a deletable pack went.
+    /// Their new copies may be damaged by now, so no backup inherits hints into such a pack.
     pub(super) async fn harmed(&self, hints: &[Location], reader: &VaultReader) -> BTreeSet<Location> {
         if self.is_empty() {
             return BTreeSet::new();
@@ -89,14 +89,13 @@ impl KnownDamage {
         }
     }
 
-    /// Tells the index which of its answers lead into damage that it does not know of. Then what is stored instead takes their place in it, and older points
-    /// find that, too.
+    /// Marks index entries that point to known damage as lost. The newly stored copies then replace them, which also repairs older points.
     pub(super) async fn correct(&self, index: &dyn ChunkIndex, ids: &[ChunkId], answers: &[Answer]) {
         if self.told.is_empty() {
             return;
         }
         let harmed = ids.iter().zip(answers).filter_map(|(id, answer)| match answer {
-            // Do not include places that only lie between damage. One of them may be the only good copy until the chunk is stored again.
+            // Skip locations that merely lie within a span of damage. One may be the only good copy until the chunk is stored again.
             Answer::Known(at) if self.told.names(frame_of(at)) => Some((*id, *at)),
             _ => None,
         });

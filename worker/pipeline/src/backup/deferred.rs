@@ -1,7 +1,7 @@
-//! Chunks that another session is storing. The backup asks for them again later. If they are still missing, it reads and stores them itself.
+//! Defers chunks that another session is storing. The backup looks them up again later, and reads and stores any that are still missing.
 //!
-//! Such a segment holds up the recipe, because leaves are made in the order of the disk. It never holds up the reading: the packer keeps the
-//! names of later segments. So it is settled after a fixed number of segments. When nothing is left to read, it is settled after a short wait.
+//! A deferred segment blocks the recipe, because leaves are built in disk order. It never blocks reading: the packer buffers the names
+//! of later segments. So it is settled after a fixed number of segments, or after a short wait when nothing is left to read.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,20 +19,19 @@ use super::segment::DiskContext;
 use super::step::{NewLeaf, Run, Step};
 use crate::error::WorkerError;
 
-/// How many segments behind a deferred one may wait for it: 8 GiB of disk, whose names are some 15 MB.
+/// Most segments that may queue behind a deferred one: 8 GiB of disk, whose names take about 15 MB.
 const BEHIND_MAX: u64 = 2048;
 /// How long a disk that is completely read waits for chunks of other sessions. A pack needs a second or two.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// How long it waits for a leaf all of whose chunks are there. Whoever stores it may wait for another in turn, and a leaf is a thousandth of its segment.
+/// The wait for a leaf whose chunks are all stored. It is short: the other session may be waiting too, and a leaf is a thousandth of its segment.
 const LEAF_PATIENCE: Duration = Duration::from_millis(600);
-/// Between two questions then.
+/// Pause between lookups during these waits.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A segment that waits for other sessions.
 #[derive(Debug)]
 struct Deferred {
     segment: u64,
-    /// Under which [`Frames`] knows it.
+    /// Its key in [`Frames`].
     key: u64,
     leaf: NewLeaf,
 }
@@ -41,7 +40,7 @@ struct Deferred {
 #[derive(Debug, Default)]
 pub(super) struct Deferrals {
     waiting: VecDeque<Deferred>,
-    /// What it took to ask and to read again.
+    /// The cost of the repeated lookups and reads.
     pub(super) counts: Counts,
 }
 
@@ -78,7 +77,7 @@ impl Deferrals {
         if self.waiting.is_empty() {
             return Ok(());
         }
-        // The sessions for which we wait may be waiting for chunks that we have not put yet.
+        // The sessions for which we wait may be waiting for chunks that we have not uploaded yet.
         frames.put_pack().await?;
         let began = Instant::now();
         loop {
@@ -126,10 +125,10 @@ impl Deferrals {
         }
     }
 
-    /// Ends the wait for a segment. Chunks that the index still does not know are read once more.
+    /// Ends the wait for a segment. Chunks that the index still does not know are read again.
     ///
-    /// `frames` forgets no chunk between the question and this, because it does so only when a segment passes. So a chunk that this session has put
-    /// since the answer `New` is found there, and is not stored twice.
+    /// `frames` forgets chunks only when a segment passes, so it forgets none between the lookup and this call.
+    /// A chunk that this session has uploaded since the answer `New` is therefore found there, and not stored twice.
     async fn settle(
         &mut self,
         context: &Arc<DiskContext>,
@@ -148,7 +147,7 @@ impl Deferrals {
                 *run = Run::Stored { grains, id, at: *at };
             }
         }
-        // One read takes all neighbours. A worker that dies leaves thousands of chunks reserved, and each read waits for the disk.
+        // Read adjacent chunks together. A dead worker leaves thousands of chunks reserved, and each read waits for the disk.
         let is_missing = |run: &Run| matches!(run, Run::Reserved { .. });
         let mut offset = segment * SEGMENT;
         for runs in leaf.runs.chunk_by_mut(|one, next| is_missing(one) == is_missing(next)) {
@@ -164,7 +163,7 @@ impl Deferrals {
         Ok(frames.resolve(key, step).await?)
     }
 
-    /// Reads reserved chunks once more, which follow one another from `offset` on. Each must be what it was, because its leaf is named already.
+    /// Rereads consecutive reserved chunks from `offset`. Each must be unchanged, because the leaf's id is already computed.
     async fn read_again(&mut self, context: &DiskContext, offset: u64, runs: &mut [Run]) -> Result<(), ReadError> {
         let length = length_of(runs);
         let there = length.min((context.source.size() - offset) as usize);
@@ -194,7 +193,6 @@ impl Deferrals {
     }
 }
 
-/// The bytes of a disk that these runs cover.
 fn length_of(runs: &[Run]) -> usize {
     runs.iter().map(|run| (run.grains() * GRAIN) as usize).sum()
 }

@@ -1,4 +1,4 @@
-//! Remembers which segments have started but have not passed yet.
+//! Tracks the segments that are in flight.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
@@ -9,7 +9,7 @@ struct State {
     flying: BTreeSet<u64>,
 }
 
-/// The segments of a backup on their way from their start to the line where they are put in order. Numbers are given in the order of starts.
+/// Numbers a backup's segments in start order. A segment is in flight until it passes the frame builder.
 #[derive(Debug, Default)]
 pub(super) struct Flight(Mutex<State>);
 
@@ -18,7 +18,7 @@ impl Flight {
         self.0.lock().expect("no panic while held")
     }
 
-    /// A segment is started: nothing of it was looked up before this.
+    /// Registers a segment. Call this before its first lookup.
     pub(super) fn start(&self) -> u64 {
         let mut state = self.state();
         let number = state.next;

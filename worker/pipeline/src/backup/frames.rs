@@ -22,14 +22,13 @@ use super::step::{NewLeaf, Run, Step};
 use crate::cores::Cores;
 use crate::progress::Progress;
 
-/// Frames and segments on their way to the packer: enough to keep all cores compressing, few enough to stay small.
-///
-/// The packer takes frames in their order. So while it waits for the first of them, no more than these are compressed.
+/// Length of the packer's queue of frames and segments: enough to keep all cores compressing, while memory stays small.
+/// The packer takes frames in order, so at most this many are compressed while it waits for the first.
 pub(super) fn queue(cores: usize) -> usize {
     (2 * cores).max(12)
 }
 
-/// Room for the table before a frame's chunks: a whole page, so that they begin with one.
+/// Space for the table before a frame's chunks: a whole page, so that the chunks are page-aligned.
 const HEAD: usize = 4096;
 
 /// How many segments may stay in memory for frames that wait for a core. About one frame waits for each core, and a segment fills four.
@@ -39,14 +38,14 @@ fn loans(cores: usize) -> usize {
 
 /// The chunks of a frame that is being filled.
 ///
-/// The core that compresses the frame copies them if it can. Then no other core waits for the copy, and zstd finds them in the core's cache.
-/// But a slice keeps its whole segment in memory. On a disk with few new chunks, a frame has one from each of many segments. So a frame has slices of one segment at most.
+/// Where possible, the compressing core copies them. Then no other core waits for the copy, and zstd finds them in the core's cache.
+/// But a slice keeps its whole segment in memory, and a frame may draw on many segments. So a frame holds slices of at most one segment.
 struct Body {
     /// [`HEAD`], then the chunks that are copied.
     buffer: Aligned,
     /// These chunks follow the copied ones.
     slices: Vec<Bytes>,
-    /// One of the frames that may be filled or compressed at once.
+    /// Bounds the number of frames that are filled or compressed at once.
     permit: OwnedSemaphorePermit,
 }
 
@@ -57,14 +56,14 @@ impl Body {
         Self { buffer, slices, permit }
     }
 
-    /// Copies the slices, which lets their segment go.
+    /// Copies the slices, which releases their segment.
     fn gather(&mut self) {
         for slice in self.slices.drain(..) {
             self.buffer.extend_from_slice(&slice);
         }
     }
 
-    /// The frame's plaintext: the table, put right before the chunks, and them.
+    /// The frame's plaintext: the table, directly followed by the chunks.
     fn plain(&mut self, table: &[u8]) -> &[u8] {
         assert!(self.slices.is_empty(), "they are gathered before");
         self.buffer[HEAD - table.len()..HEAD].copy_from_slice(table);
@@ -72,15 +71,15 @@ impl Body {
     }
 }
 
-/// What the packer is told, in order; of several disks in turn.
+/// Ordered messages to the packer. The disks are interleaved.
 pub(super) enum ToPacker {
     Disk(usize, Step),
-    /// What became of the [`Step::Deferred`] of that key.
+    /// The outcome of the [`Step::Deferred`] with this key.
     Resolved {
         key: u64,
         step: Step,
     },
-    /// Puts the pack as it is, although it is not full, because others wait for its chunks.
+    /// Uploads the partly filled pack, because other sessions wait for its chunks.
     PutPack,
     Frame {
         ticket: u64,
@@ -88,15 +87,15 @@ pub(super) enum ToPacker {
         ids: Vec<ChunkId>,
         coded: BoxFuture<'static, Compressed>,
     },
-    /// Nobody names these tickets any more.
+    /// No later step refers to these tickets.
     Forget(BTreeSet<u64>),
 }
 
-/// The packer is gone; its own error tells why.
+/// The packer has stopped. Its own error gives the cause.
 #[derive(Debug)]
 pub(super) struct PackerGone;
 
-/// Ids of a pack that is durable and indexed, to be forgotten once every segment that was looked up before has passed.
+/// Ids of a durable, indexed pack. They are forgotten once every segment with an earlier lookup has passed.
 struct Settled {
     when_passed: u64,
     ids: Vec<ChunkId>,
@@ -109,13 +108,13 @@ pub(super) struct Frames {
     permits: Arc<Semaphore>,
     /// See [`loans`].
     loans: Arc<Semaphore>,
-    /// The frames of the present segment keep slices only if it has a loan.
+    /// The frames of the current segment keep slices only if it has a loan.
     loan: Option<Arc<OwnedSemaphorePermit>>,
     plain_buffers: Arc<Pool<Aligned>>,
-    /// The packer gives them back when it has placed their frames.
+    /// The packer returns each buffer after it has placed the frame.
     pub(super) coded_buffers: Arc<Pool<Vec<u8>>>,
     level: Chooser,
-    /// The packer says here how the store keeps up.
+    /// The packer reports the upload backlog here.
     pub(super) backlog: watch::Sender<Backlog>,
     progress: Arc<Progress>,
     ticket: u64,
@@ -175,10 +174,10 @@ impl Frames {
         self.to_packer.send(message).await.map_err(|_| PackerGone)
     }
 
-    /// Takes what comes next of a disk. A segment that was looked up has a `number` in the flight, and passes here.
+    /// Takes a disk's next step. A segment that was looked up has a flight `number`, and passes here.
     ///
-    /// Returns the leaf, with a key, if other sessions are storing some of its chunks. The packer then waits with this segment, and with all after it on that
-    /// disk, until [`Self::resolve`].
+    /// Returns the leaf and a key if other sessions are storing some of its chunks.
+    /// The packer then holds back this segment, and all later ones of that disk, until [`Self::resolve`].
     pub(super) async fn push(
         &mut self,
         disk: usize,
@@ -205,7 +204,7 @@ impl Frames {
         Ok(deferred)
     }
 
-    /// Says what became of a deferred segment: others stored its leaf, or all of its chunks are known or read by now.
+    /// Resolves a deferred segment: another session stored its leaf, or all of its chunks are now known or read.
     pub(super) async fn resolve(&mut self, key: u64, mut step: Step) -> Result<(), PackerGone> {
         if let Step::New(leaf) = &mut step {
             self.fill(leaf).await?;
@@ -213,13 +212,13 @@ impl Frames {
         self.send(ToPacker::Resolved { key, step }).await
     }
 
-    /// Lets everything that came so far be put, so that other sessions find it.
+    /// Uploads everything so far, so that other sessions find it.
     pub(super) async fn put_pack(&mut self) -> Result<(), PackerGone> {
         self.flush().await?;
         self.send(ToPacker::PutPack).await
     }
 
-    /// Gives the new chunks of a leaf their places in frames. After this the leaf holds no data. Chunks that other sessions are storing stay reserved.
+    /// Moves a leaf's new chunks into frames, so that the leaf holds no more data. Chunks that other sessions are storing stay reserved.
     async fn fill(&mut self, leaf: &mut NewLeaf) -> Result<(), PackerGone> {
         self.loan = Arc::clone(&self.loans).try_acquire_owned().ok().map(Arc::new);
         for run in &mut leaf.runs {
@@ -251,7 +250,7 @@ impl Frames {
         Ok(())
     }
 
-    /// Puts a chunk into the frame that is being filled. Answers the frame's ticket, and the chunk's place in it.
+    /// Adds a chunk to the open frame. Returns the frame's ticket and the chunk's position in it.
     async fn add(&mut self, id: ChunkId, data: Bytes) -> Result<(u64, u32), PackerGone> {
         if self.table.bytes() + data.len() > FRAME_PLAIN_TARGET {
             self.flush().await?;
@@ -311,10 +310,10 @@ impl Frames {
         .await
     }
 
-    /// Forgets chunks that the index answers for by now.
+    /// Forgets chunks that the index now knows.
     ///
     /// A segment may be looked up before a pack is indexed, and arrive here afterwards. So a pack's ids stay until all segments have passed
-    /// that started before the pack was settled. The answer `New` of any later segment would be newer than the insert, which cannot happen.
+    /// that started before the pack was settled. Any later segment is looked up after the insert, and cannot get the answer `New`.
     async fn retire(&mut self) -> Result<(), PackerGone> {
         while let Ok(ids) = self.settled.try_recv() {
             self.retiring.push_back(Settled {
@@ -350,7 +349,7 @@ mod tests {
 
     use super::*;
 
-    /// A segment of which the vault has nothing.
+    /// A segment with only new chunks.
     fn new_segment(number: u8) -> Step {
         let id = |chunk: u32| ChunkId([[number; 16], [chunk as u8; 16]].concat().try_into().unwrap());
         let data = Bytes::from(vec![number; (GRAIN * CHUNK_GRAINS_MAX) as usize]);
@@ -370,7 +369,7 @@ mod tests {
     #[tokio::test]
     async fn each_core_has_a_frame_to_compress_while_the_packer_waits_for_the_first() {
         for count in [1, 2, 16, 64] {
-            // Nobody takes anything out of it.
+            // Nothing drains this queue.
             let (to_packer, _from_frames) = mpsc::channel(queue(count));
             #[expect(clippy::disallowed_methods, reason = "nothing is sent")]
             let (_settled_in, settled) = mpsc::unbounded_channel();
@@ -408,7 +407,7 @@ mod tests {
         let _busy = cores.run(move || wait.recv());
         let mut frames = Frames::new(to_packer, settled, cores, effort, Arc::default());
 
-        // Each has one chunk more than a frame. Noise is stored as it is.
+        // Each has one chunk more than a frame. Random data is stored uncompressed.
         let mut noise = blake3::Hasher::new().finalize_xof();
         let mut segments: Vec<Bytes> = Vec::new();
         for _ in 0..20 {

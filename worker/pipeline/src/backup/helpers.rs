@@ -1,11 +1,10 @@
-//! Lets other workers read ranges of a disk, for the session of the worker with the lease.
+//! Lets other workers (helpers) read ranges of a disk for the lease holder's session.
 //!
-//! A helper stores new chunks in its own packs under the session's number, and uses the index as the session does. It
-//! returns the leaves of its range. The worker with the lease makes the recipe, the manifest and the commit. So if a helper
-//! dies, loses its connection or is slow, its range is read again. The index then finds what the helper has stored.
+//! A helper stores new chunks in its own packs under the session's number, uses the session's index, and returns the leaves of its range.
+//! The lease holder writes the recipe and the manifest, and commits.
+//! If a helper dies, disconnects or is slow, its range is read again. The index then finds what the helper has stored.
 //!
-//! ◆ The commit relies on answers that slot owners gave to a helper, too. So the helper returns them with the leaves,
-//! and the leaves count only then ([`Helper::read`]).
+//! ◆ The commit also relies on the slot owners' answers to a helper. So its leaves count only together with those grants ([`Helper::read`]).
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -32,23 +31,23 @@ use crate::control::Session;
 use crate::error::WorkerError;
 use crate::progress::Progress;
 
-/// How long a helper that had no room is left alone.
+/// Backoff after a helper reported that it is busy.
 const BUSY_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
 pub struct RangeOrder {
     pub disk: String,
-    /// Its size, bytes: a disk of another size is another disk.
+    /// In bytes. A disk of another size is a different disk.
     pub size: u64,
-    /// What it was at the parent point.
+    /// The disk's recipe in the parent point.
     pub parent: Option<Root>,
     pub segments: Range<u64>,
 }
 
-/// A range that was read. All that it names is durable and known to the index.
+/// A finished range. Everything that it refers to is durable and indexed.
 #[derive(Debug, Clone)]
 pub struct RangeMade {
-    /// For each segment.
+    /// One per segment.
     pub leaves: Vec<RangeLeaf>,
     pub counts: Counts,
     /// The disk changed while it was read, which was allowed.
@@ -68,20 +67,15 @@ pub enum HelperError {
 pub trait Helper: Send + Sync + 'static {
     fn name(&self) -> &str;
 
-    /// Has a range read. When this returns well, what the helper's answers stand on is remembered for the commit.
-    ///
-    /// # Errors
-    /// [`HelperError`]; the range is read here then.
+    /// Has the helper read a range. On success, the grants on which it relied are recorded for the commit. On error, the range is read locally.
     async fn read(&self, order: RangeOrder, progress: Arc<Progress>) -> Result<RangeMade, HelperError>;
 }
 
-/// What a range is read with.
 pub struct RangeEngine {
     pub vault: Arc<Vault>,
     pub reader: Arc<VaultReader>,
-    /// The index, as the session is answered.
     pub index: Arc<dyn ChunkIndex>,
-    /// Waits for what was inserted.
+    /// Used to wait for pending inserts.
     pub shares: Arc<dyn Shares>,
     pub damage: Arc<Damage>,
 }
@@ -89,20 +83,16 @@ pub struct RangeEngine {
 /// A range to read for another worker's session.
 pub struct RangeRequest {
     pub disk: BackupDisk,
-    /// What it was at the parent point.
+    /// The disk's recipe in the parent point.
     pub parent: Option<Root>,
     pub segments: Range<u64>,
-    /// Whose session it is.
     pub session: Session,
     /// The disk may change while it is read.
     pub allow_live: bool,
     pub effort: Effort,
 }
 
-/// Reads a range and makes everything in it durable.
-///
-/// # Errors
-/// By cause; [`WorkerError::Interrupted`] when told to stop. There is garbage at most, which later attempts reuse.
+/// Reads a range and makes its data durable. An error or a cancellation leaves at most garbage, which later attempts reuse.
 pub async fn run_range(
     engine: &RangeEngine,
     request: RangeRequest,
@@ -143,7 +133,7 @@ async fn make_range(
         context: Arc::clone(&context),
         changes: None,
         ranges: Arc::new(Ranges::only(segments)),
-        // The worker with the lease has looked.
+        // The lease holder has already checked for an unfinished restore.
         look: None,
     };
     let mut counts = Counts::default();
@@ -167,7 +157,7 @@ struct Helped {
     live: bool,
 }
 
-/// Helpers at work; they stop when this is dropped.
+/// Running helper tasks. They stop when this is dropped.
 pub(super) struct Helping {
     tasks: JoinSet<()>,
     helped: Arc<Mutex<Helped>>,
@@ -176,12 +166,12 @@ pub(super) struct Helping {
 pub(super) struct HelpedDisk {
     pub(super) order: RangeOrder,
     pub(super) ranges: Arc<Ranges>,
-    /// ◆ No helper reads the disk before this.
+    /// ◆ No helper reads the disk before the check for an unfinished restore completes.
     pub(super) look: Look,
 }
 
 impl Helping {
-    /// Has each helper take ranges of the disks, from their ends.
+    /// Starts the helpers, which take ranges from the ends of the disks.
     pub(super) fn begin(helpers: &[Arc<dyn Helper>], disks: Vec<HelpedDisk>, progress: &Arc<Progress>) -> Self {
         let mut tasks = JoinSet::new();
         let helped = Arc::new(Mutex::new(Helped::default()));
@@ -194,7 +184,7 @@ impl Helping {
         Self { tasks, helped }
     }
 
-    /// When all ranges have come into their recipes: what they took, and whether a disk was live.
+    /// Call this when all ranges are in their recipes. Returns the helpers' counts, and whether a disk changed while it was read.
     pub(super) fn finish(mut self) -> (Counts, bool) {
         self.tasks.abort_all();
         let helped = lock(&self.helped);
@@ -202,7 +192,7 @@ impl Helping {
     }
 }
 
-/// Gives a range back unless it was made: also when its task is dropped.
+/// Gives an unfinished range back on drop, even if its task is aborted.
 struct Away<'a> {
     ranges: &'a Ranges,
     at: usize,

@@ -1,15 +1,14 @@
-//! Chooses how hard a backup compresses. That costs no time while a disk, the line or a limit holds the backup up, because then cores are idle.
+//! Adapts a backup's compression level. A higher level is free while the disk, the network or a limit is the bottleneck, because cores are idle.
 
 use std::time::{Duration, Instant};
 
 use tresor_storage::vault::Backlog;
 
-/// A level of zstd.
 struct Level {
     zstd: i32,
-    /// How long it takes. The first level takes 10.
+    /// Relative CPU time. The first level takes 10.
     time: u64,
-    /// Memory that each core needs for it, MiB.
+    /// MiB per core.
     memory: usize,
 }
 
@@ -21,32 +20,32 @@ const fn level(zstd: i32, time: u64, memory: usize) -> Level {
 const LEVELS: [Level; 4] = [level(1, 10, 1), level(3, 16, 1), level(6, 40, 3), level(8, 65, 6)];
 /// Memory for all cores, MiB.
 const MEMORY_MAX: usize = 96;
-/// How often to look whether cores are idle.
+/// The interval for sampling CPU utilisation.
 const LOOK: Duration = Duration::from_millis(250);
-/// One put that hung must not fix the level for long. On a line of 100 Mbit/s, two packs take 5.4 s.
+/// One hung upload must not freeze the level for long. At 100 Mbit/s, two packs take 5.4 s.
 const LOOK_MAX: Duration = Duration::from_secs(10);
-/// Cores may be busy for so much of the time, in thousandths: the rest is for what an estimate misses.
+/// Target CPU utilisation, in thousandths. The rest is a margin for estimation errors.
 const BUSY_MAX: u64 = 850;
-/// From then on, cores hold the backup up.
+/// From this utilisation on, the CPU is the bottleneck.
 const BUSY_ALWAYS: u64 = 950;
 
-/// The level of the next frame.
+/// Chooses the level of each frame.
 pub(super) struct Chooser {
-    /// What a person set.
+    /// The configured level, if any.
     fixed: Option<i32>,
     /// A position in [`LEVELS`].
     level: usize,
     highest: usize,
     cores: usize,
     looked: Instant,
-    /// How long the cores had worked then.
+    /// The total CPU time at `looked`.
     worked: Duration,
-    /// How long after that the next look is.
+    /// The time from `looked` to the next sample.
     pause: Duration,
 }
 
 impl Chooser {
-    /// `worked` is how long the cores have worked until `now`, all together.
+    /// `worked` is the total CPU time of all cores until `now`.
     pub(super) fn new(fixed: Option<i32>, cores: usize, now: Instant, worked: Duration) -> Self {
         let fits = |level: &Level| level.memory * cores <= MEMORY_MAX;
         Self {
@@ -60,7 +59,7 @@ impl Chooser {
         }
     }
 
-    /// Chooses a level of zstd.
+    /// Returns the zstd level for the next frame.
     pub(super) fn next(&mut self, now: Instant, worked: Duration, store: Backlog) -> i32 {
         if let Some(level) = self.fixed {
             return level;
@@ -70,23 +69,23 @@ impl Chooser {
             let busy = busy(worked.saturating_sub(self.worked), passed, self.cores);
             self.level = choose(self.level, busy, store.is_behind).min(self.highest);
             (self.looked, self.worked) = (now, worked);
-            // Before a slow store, cores fill a pack as fast as they can, and then wait for the store. A shorter look would take them for busy.
+            // With a slow store, cores fill a pack in a burst and then wait. A sample shorter than one upload would overrate their load.
             self.pause = store.put_time.clamp(LOOK, LOOK_MAX);
         }
         LEVELS[self.level].zstd
     }
 }
 
-/// How busy cores were, in thousandths of the time that passed.
+/// CPU utilisation, in thousandths.
 fn busy(worked: Duration, passed: Duration, cores: usize) -> u64 {
     let all = passed.as_micros() * cores.max(1) as u128;
     let busy = worked.as_micros() * 1000 / all.max(1);
     u64::try_from(busy).unwrap_or(1000).min(1000)
 }
 
-/// The level after `now`. It counts as if all work of the cores were compression.
+/// The level that follows `now`. It assumes that all CPU time goes to compression.
 fn choose(now: usize, busy: u64, store_is_behind: bool) -> usize {
-    // What packs wait for takes longer than this.
+    // If uploads are the bottleneck, they take longer than the second level does.
     let lowest = usize::from(store_is_behind);
     if busy >= BUSY_ALWAYS {
         return lowest;
@@ -102,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// Where the level stays if the first one keeps the cores busy for so much of the time.
+    /// The level that the chooser converges to, given the CPU utilisation at the first level.
     fn settles_at(busy_at_first: u64) -> i32 {
         let (mut now, mut seen) = (0, Vec::new());
         while !seen.contains(&now) {

@@ -1,4 +1,4 @@
-//! The way from segments to durable packs: frames, and the packer behind them. A backup and a helper's range both use it.
+//! The stages from segments to durable packs: the frame builder and the packer. Both a backup and a helper's range use them.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -24,7 +24,7 @@ use crate::cores::Cores;
 use crate::error::WorkerError;
 use crate::source::Steadiness;
 
-/// A writer of packs for a session, whose packs are numbered apart from those of all others.
+/// A writer id for a session, with a random part id so that its pack names are unique.
 pub fn writer_of(session: IndexSession) -> Writer {
     Writer {
         cluster: session.cluster,
@@ -95,7 +95,7 @@ impl<'a> Line<'a> {
         }))
     }
 
-    /// Reads all lanes to their ends; `leaves` takes those of each lane, in the same order. When this returns well, everything that was made is durable.
+    /// Reads all lanes. `leaves` has one sink per lane, in the same order. On success, all output is durable.
     pub(super) async fn run<L: LeafSink>(
         &self,
         lanes: &[Lane],
@@ -129,7 +129,7 @@ impl<'a> Line<'a> {
             settled_in,
             (Arc::clone(&frames.coded_buffers), frames.backlog.clone()),
         );
-        // Dropping this future stops the tasks. So after an error or a stop, only the packs that are being put go on.
+        // Dropping this future stops the tasks. So after an error or a cancellation, only running pack uploads continue.
         let packer = AbortOnDropHandle::new(tokio::spawn(packer.run(from_frames).in_current_span()));
         let read = read_disks(lanes, self.effort.cores, &mut frames, counts).await;
         counts.chunks_new += frames.chunks_new;
@@ -138,13 +138,13 @@ impl<'a> Line<'a> {
         drop(frames);
         match read {
             Err(ReadError::Worker(error)) => return Err(*error),
-            // The packer's own error, below, says why.
+            // The packer's own error is returned below.
             Ok(()) | Err(ReadError::PackerGone) => {}
         }
         finished(packer.await).unwrap_or(Err(WorkerError::Interrupted))
     }
 
-    /// Checks after the last read whether the disk stayed the same. Returns whether it is a live disk that the person allowed.
+    /// Checks after the last read that the disk is unchanged. Returns true if it changed and `allow_live` permits that.
     pub(super) async fn check_steady(&self, context: &DiskContext) -> Result<bool, WorkerError> {
         let finished = context.source.finish().await;
         match finished.map_err(|source| context.source_error(source))? {

@@ -6,14 +6,12 @@
 //! ```
 //! Every arrow is a bounded queue.
 //!
-//! Begin with `pipeline`, which makes a backup from its session to its commit. Then read `plan`, `read`, `segment`,
-//! `frames` and `packer`. `step` has the few types that a segment is on this way: a `Step` of its disk, with a
-//! `NewLeaf` of `Run`s if something in it is new.
+//! Start with `pipeline`, which runs a backup from session to commit. Then read `plan`, `read`, `segment`, `frames` and `packer`.
+//! `step` has the types that these stages pass on: `Step`, `NewLeaf` and `Run`.
 //!
-//! The rest is for special cases. `deferred` waits for chunks that other sessions are storing at the same time. `revalidate`
-//! asks again when a share of the index got another owner meanwhile. `damage` knows what must not be relied on, and
-//! `undeclared` asks a person how a disk is to be read, and `unfinished` refuses half-restored disks. `attachments` keeps
-//! small files with a point. `level` chooses how hard to compress.
+//! The rest handles special cases. `deferred` waits for chunks that other sessions are storing. `revalidate` repeats lookups after
+//! index slots have moved. `damage` tracks damaged locations. `undeclared` refuses disks of ambiguous format, and `unfinished` refuses
+//! half-restored disks. `attachments` stores small files with a point. `level` chooses the compression level.
 
 pub mod attachments;
 mod cached_fingerprint;
@@ -63,91 +61,79 @@ pub use line::writer_of;
 pub use pipeline::run;
 pub use refill::{Coding, Refill};
 
-/// Why a point of files and devices is not more than crash-consistent.
+/// The reason why a point of files and devices is only crash-consistent.
 pub const UNAIDED: &str = "disks were read as they lay, without the guest's help";
 
-/// What every job on a vault works with.
+/// The services that a job on a vault uses.
 #[derive(Clone)]
 pub struct Engine {
-    /// The vault.
     pub vault: Arc<Vault>,
     /// Reads parents' recipes.
     pub reader: Arc<VaultReader>,
-    /// Its index.
     pub index: Arc<dyn ChunkIndex>,
-    /// Who decides.
+    /// Opens sessions and commits points.
     pub control: Arc<dyn Control>,
-    /// The index, where it is in shares that other workers answer for: they may change hands while a backup runs.
+    /// Set if the index is distributed over workers. Its slots may change owners during a backup.
     pub shares: Option<Arc<dyn Shares>>,
-    /// Other workers that can read the disks, too: they take ranges of large ones.
+    /// Other workers that can read the disks. They take ranges of large ones.
     pub helpers: Vec<Arc<dyn Helper>>,
-    /// Where verifies have found damage, as the log or the vault's catalogue has it: an index may have forgotten.
+    /// Verify results from the log or the vault's catalogue. The index may have lost its own damage records.
     pub damage: Arc<Damage>,
 }
 
-/// An index in shares that change hands. What a share's former owner answered does not count for a commit.
+/// An index whose slots can change owners. A former owner's answers are not valid for a commit.
 #[async_trait]
 pub trait Shares: Send + Sync + 'static {
-    /// Shares that changed hands since they answered something that this session stands on.
+    /// Slots that changed owners since they gave an answer on which this session relies.
     fn moved(&self) -> SlotSet;
 
-    /// Waits, a bounded time, until it is known what moved: the log may know of it before this worker does.
+    /// Waits, with a timeout, for a slot map that shows the move. The log may know of it before this worker does.
     async fn news(&self);
 
-    /// Begins to ask again: what these answered so far does not count any more.
+    /// Discards the earlier answers of these slots, before they are queried again.
     fn ask_again(&self, slots: &SlotSet);
 
-    /// Inserts some of the entries of packs, and not all of them.
+    /// Inserts entries that cover their packs only in part.
     async fn insert_some(&self, session: IndexSession, entries: &[(ChunkId, Location)]);
 
-    /// Waits, a bounded time, until what was inserted is acknowledged or given up.
+    /// Waits, with a timeout, until all inserts are acknowledged or abandoned.
     async fn settle(&self);
 }
 
 /// Which of a disk's ranges may differ from the parent point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Changes {
-    /// Not known: everything allocated is read, and what is equal is stored once anyway.
+    /// Everything allocated is read. Deduplication still applies.
     Unknown,
-    /// Nothing outside of these differs. Only for a disk that the parent point has, in its size then.
+    /// Only these extents differ. Valid only for a disk that the parent point has, with the same size.
     Only(Vec<Extent>),
 }
 
-/// A disk to back up.
 #[derive(Clone)]
 pub struct BackupDisk {
-    /// Its name in the item.
     pub name: String,
-    /// Where it is read.
     pub source: Arc<dyn DiskSource>,
-    /// What may have changed.
     pub changes: Changes,
-    /// The name of the parent's disk that it was, where that had another name.
+    /// The disk's name in the parent point, if it was renamed.
     pub follows: Option<String>,
     /// Bytes of a logical sector, if the caller knows more than the source.
     pub sector_size: Option<u32>,
 }
 
-/// Hears that all disks were read, before the point is made.
+/// A callback for when all disks are read, before the point is committed.
 #[async_trait]
 pub trait WhenRead: Send + Sync + 'static {
-    /// Lets go of what the sources are read from.
-    ///
-    /// # Errors
-    /// When what was read is perhaps not of one moment: then there is no point.
+    /// Releases the resources behind the sources. Fails if the data may not be from one instant; then no point is made.
     async fn all_read(&self) -> Result<(), WorkerError>;
 }
 
-/// A backup to make.
 #[derive(Clone)]
 pub struct BackupRequest {
-    /// The item.
     pub item: ItemId,
-    /// Its name.
     pub item_name: String,
-    /// The point, drawn for this attempt.
+    /// A fresh id for this attempt.
     pub point: PointId,
-    /// Its disks, each name once.
+    /// Names must be unique.
     pub disks: Vec<BackupDisk>,
     /// Small files that are kept with the point, by name.
     pub files: Vec<(String, Bytes)>,
@@ -157,19 +143,17 @@ pub struct BackupRequest {
     pub time: String,
     /// Until when the point is to be kept, RFC 3339.
     pub keep_until: Option<String>,
-    /// What the caller reached before it called.
+    /// The consistency that the caller has achieved.
     pub consistency: Consistency,
-    /// Why not more.
+    /// Why no higher consistency was reached.
     pub consistency_reason: String,
     /// Disks may change while they are read; the point is marked.
     pub allow_live: bool,
-    /// How much of the machine to use.
     pub effort: Effort,
-    /// Who waits for the end of reading.
     pub when_read: Option<Arc<dyn WhenRead>>,
 }
 
-/// How much of the machine a job uses.
+/// The CPU budget of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Effort {
     /// Cores that cut and compress.
@@ -179,10 +163,10 @@ pub struct Effort {
 }
 
 impl Effort {
-    /// The level where nobody set one, and cores are busy.
+    /// The level if none is configured and cores are busy.
     pub const QUICK: i32 = 1;
 
-    /// The level for a few frames between others.
+    /// The level for the few frames that are written outside the main pipeline.
     fn level_of_few(self) -> i32 {
         self.compression_level.unwrap_or(Self::QUICK)
     }
@@ -197,22 +181,18 @@ impl Default for Effort {
     }
 }
 
-/// What a backup did.
 #[derive(Debug, Clone)]
 pub struct BackupOutcome {
-    /// The point, committed.
     pub manifest: Manifest,
-    /// What it took.
     pub counts: Counts,
-    /// What a person should look at, a sentence each.
+    /// One sentence each, for the operator.
     pub warnings: Vec<String>,
 }
 
-/// What steers a running backup from outside.
+/// Progress reporting and cancellation for a running backup.
 #[derive(Clone, Default)]
 pub struct Steering {
-    /// Numbers for people.
     pub progress: Arc<Progress>,
-    /// Stops it; what was stored stays as garbage that the next attempt reuses.
+    /// Data stored before a cancellation stays as garbage that the next attempt reuses.
     pub cancel: CancellationToken,
 }

@@ -19,32 +19,31 @@ use crate::progress::{Progress, Stage};
 struct Growing<L: LeafSink> {
     /// Its recipe, or the leaves of a range. Taken when the disk is complete.
     leaves: Option<L>,
-    /// Segments that wait until their frames have a place. Each has its number in the order of all disks.
+    /// Steps that wait for their frames to be placed, each with its sequence number across all disks.
     waiting: VecDeque<(u64, Step)>,
     made: Option<L::Made>,
 }
 
-/// A disk ends once, and nothing comes after its end.
 const OPEN: &str = "nothing comes after a disk's end";
 
 pub(super) struct Packer<L: LeafSink> {
     writer: PackWriter,
     disks: Vec<Growing<L>>,
     progress: Arc<Progress>,
-    /// Ids that the index took, as far as they are counted.
+    /// Indexed ids that are already reported as progress.
     inserted: u64,
     settled: mpsc::UnboundedSender<Vec<ChunkId>>,
     coded_buffers: Arc<Pool<Vec<u8>>>,
     backlog: watch::Sender<Backlog>,
-    /// Frames that leaves may still name.
+    /// Frames that leaves may still refer to, by ticket.
     placed: HashMap<u64, Placed>,
-    /// Tickets are placed in order: all below this one are.
+    /// Frames are placed in ticket order. All lower tickets are placed.
     next_ticket: u64,
-    /// How many steps and tickets to forget came so far.
+    /// A sequence number that counts steps and `Forget` messages.
     line: u64,
-    /// Tickets to forget once every disk is past that place in the line.
+    /// Tickets to forget once every disk is past the sequence number.
     forget: VecDeque<(u64, BTreeSet<u64>)>,
-    /// What became of deferred segments that still wait for frames or for their turn, by key.
+    /// Outcomes of deferred segments that still wait for frames or for their turn, by key.
     resolved: HashMap<u64, Step>,
 }
 
@@ -79,7 +78,7 @@ impl<L: LeafSink> Packer<L> {
         }
     }
 
-    /// Works until the sender is gone; then makes everything durable. Returns what became of the disks, in order.
+    /// Runs until the sender is dropped, then makes everything durable. Returns the result of each disk, in order.
     pub(super) async fn run(
         mut self,
         mut from_frames: mpsc::Receiver<ToPacker>,
@@ -140,7 +139,7 @@ impl<L: LeafSink> Packer<L> {
             }
         }
         let made: Option<Vec<L::Made>> = self.disks.into_iter().map(|disk| disk.made).collect();
-        // If some are missing, an earlier step was interrupted. Then make nothing from the rest.
+        // A missing result means that an earlier stage was interrupted. Discard the rest.
         let made = made.ok_or(WorkerError::Interrupted)?;
         let (before, progress) = (self.inserted, Arc::clone(&self.progress));
         let written = self.writer.finish().await?;
@@ -168,9 +167,8 @@ impl<L: LeafSink> Packer<L> {
         Ok(())
     }
 
-    /// Forgets frames that no disk's steps need any more. Some steps may have come before the request to forget.
-    ///
-    /// The leaf of a deferred segment names frames, too, while it is not here. Its step waits here in its place, and keeps them.
+    /// Forgets frames that no waiting step needs. Steps that arrived before the `Forget` message may still need them.
+    /// The leaf of a deferred segment also refers to frames. Its `Step::Deferred` waits here as a placeholder, and keeps them.
     fn forget(&mut self) {
         let waits = self.disks.iter().filter_map(|disk| disk.waiting.front());
         let first = waits.map(|(line, _)| *line).min().unwrap_or(u64::MAX);

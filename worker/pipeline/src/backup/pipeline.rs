@@ -26,18 +26,14 @@ use crate::control::{Commit, ControlError, OpenSession, Session};
 use crate::error::WorkerError;
 use crate::source::SourceKind;
 
-/// How long a backup that ends without a point waits for packs on their way, so that the next one finds them.
+/// How long a failed backup waits for running pack uploads, so that the next one can reuse them.
 pub(super) const LAST_PACKS: Duration = Duration::from_secs(5);
 
-/// How often a backup follows shares of the index to other owners before it gives up for this time: who grants them waits for a session that was refused
-/// twice.
+/// How often an attempt revalidates moved index slots before it gives up. The leader delays planned moves for a session that was refused twice.
 const MOVES_MAX: u32 = 8;
 
-/// Makes a backup. When this returns a point, the point is durable and counts; on any error there is garbage at most, which the next attempt
-/// reuses as far as its packs were put.
-///
-/// # Errors
-/// By cause; [`WorkerError::Interrupted`] when told to stop.
+/// Runs a backup. On success the point is durable and committed.
+/// An error or a cancellation leaves at most garbage, and the next attempt reuses the uploaded packs.
 pub async fn run(engine: &Engine, request: BackupRequest, steering: Steering) -> Result<BackupOutcome, WorkerError> {
     let pins = request.parent.iter().map(|parent| parent.point).collect();
     let session = engine.control.open_session(OpenSession { pins, writes: true }).await?;
@@ -52,7 +48,7 @@ pub async fn run(engine: &Engine, request: BackupRequest, steering: Steering) ->
     made
 }
 
-/// The disk of the parent point that one of `all` disks follows: of the name that is said or the same name, or the only one of both.
+/// The parent's disk that precedes `disk`. It is matched by `follows` or by name, unless both points have only one disk.
 pub(super) fn parents_disk<'a>(
     parent: &'a Manifest,
     all: &[BackupDisk],
@@ -121,7 +117,7 @@ async fn make(
         .set_total(request.disks.iter().map(|d| d.source.size()).sum());
     let helping = Helping::begin(&engine.helpers, helped, &steering.progress);
     let mut counts = Counts::default();
-    // Side by side: a disk that hangs keeps no other disk from being read.
+    // Run concurrently, so that a hung disk does not block the others.
     let looking = unfinished::refuse(&request.disks, looks);
     let reading = Box::pin(line.run(&lanes, recipes, uploads, &mut counts));
     let ((), (roots, written)) = try_join(looking, reading).await?;
@@ -185,7 +181,7 @@ async fn make(
     })
 }
 
-/// What it takes to follow shares of the index to other owners.
+/// The context for revalidating index slots that have changed owners.
 pub(super) struct Moves<'a> {
     pub(super) engine: &'a Engine,
     pub(super) session: Session,
@@ -195,7 +191,7 @@ pub(super) struct Moves<'a> {
 }
 
 impl Moves<'_> {
-    /// Waits for what was inserted, and asks again what moved, until nothing did.
+    /// Waits for pending inserts and revalidates moved slots, until no slot has moved.
     async fn settle(&self, counts: &mut Counts) -> Result<(), WorkerError> {
         let Some(shares) = &self.engine.shares else {
             return Ok(());
@@ -228,7 +224,7 @@ impl Moves<'_> {
     }
 }
 
-/// Puts the manifest, then asks whether the point counts. Everything that the manifest names is durable by now: the packer's end waited for it.
+/// Uploads the manifest, then commits the point. The packer has already made everything that the manifest refers to durable.
 async fn commit(
     moves: &Moves<'_>,
     manifest: &Manifest,
@@ -264,7 +260,7 @@ async fn commit(
                     shares.news().await;
                 }
                 if let Err(failed) = moves.settle(counts).await {
-                    // The log has not accepted the point, and nobody asks it any more.
+                    // The log has refused the commit, and it will not be retried.
                     tracing::warn!(error = %failed, "could not look up the ids of moved slots again");
                     break Err(error);
                 }
@@ -275,19 +271,19 @@ async fn commit(
     match committed {
         Ok(()) => Ok(()),
         Err(error) if error.is_refusal() => {
-            // The refusal is final. A reader without the log would believe the manifest, so it must not stay.
+            // The refusal is final. A reader without the log would trust the manifest, so delete it.
             withdraw(engine, &name, &sealed, manifest.point).await;
             Err(error.into())
         }
-        // It is unclear whether the point counts. So the manifest stays, and it is complete.
+        // The commit may have succeeded. So the manifest, which is complete, stays.
         Err(error) => Err(error.into()),
     }
 }
 
 /// Deletes the manifest of a refused point, unless the log has the point.
 ///
-/// ◆ The lease may be over. Then a cycle that frees space may find the manifest at this moment, and the log takes the point in. So the log is asked before and
-/// after: if it has the point by then, the manifest comes back. If nobody answers, the manifest stays, and a cycle decides about it.
+/// ◆ The lease may have expired, so garbage collection may find the manifest right now and adopt the point. Check the log before and after
+/// the deletion, and write the manifest again if the log has the point. If the log does not answer, garbage collection decides later.
 async fn withdraw(engine: &Engine, name: &str, sealed: &Bytes, point: PointId) {
     if may_count(engine, point).await {
         return;
@@ -303,7 +299,7 @@ async fn withdraw(engine: &Engine, name: &str, sealed: &Bytes, point: PointId) {
     }
 }
 
-/// Whether the log has a refused point after all, or cannot say.
+/// Whether the log has a refused point after all, or does not answer.
 async fn may_count(engine: &Engine, point: PointId) -> bool {
     engine.control.has(point).await.unwrap_or_else(|error| {
         tracing::warn!(%point, %error, "cannot ask whether a refused point counts, so its manifest stays");

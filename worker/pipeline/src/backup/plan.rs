@@ -20,15 +20,14 @@ pub(super) enum Todo {
     Recut(Vec<Range<u32>>),
 }
 
-/// What is done together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Planned {
     Segment(u64, Todo),
-    /// Neighbours in which nothing is allocated: a large empty disk has millions, and none is worth a task.
+    /// Consecutive unallocated segments. A large empty disk has millions, and none is worth a task.
     Holes(Range<u64>),
 }
 
-/// Joins neighbours with nothing in them; `todos` are in the order of the disk.
+/// Merges consecutive holes. `todos` are in disk order.
 pub(super) fn join_holes(todos: Vec<(u64, Todo)>) -> Vec<Planned> {
     let mut joined: Vec<Planned> = Vec::new();
     for (segment, todo) in todos {
@@ -84,7 +83,7 @@ pub(super) fn plan_changed(changed: &[Extent], segment: u64, length: u64, parent
     })
 }
 
-/// Whether a disk can be planned by its changes at all.
+/// The changed extents, if they are known and there is a parent to apply them to.
 pub(super) fn usable_changes(changes: &Changes, has_parent: bool) -> Option<Vec<Extent>> {
     match changes {
         Changes::Only(extents) if has_parent => Some(crate::extent::normalise(extents.clone())),

@@ -1,7 +1,7 @@
 //! Divides a disk into ranges of segments. Other workers may read some of them.
 //!
-//! This worker takes ranges from the front, in order, and the others from the back. A range enters the recipe when
-//! everything before it has. So the results of others wait here as briefly as possible.
+//! This worker takes ranges from the front, in order, and helpers take them from the back.
+//! A range enters the recipe when all earlier ones have. So the helpers' results wait here as briefly as possible.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
@@ -9,19 +9,19 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tresor_storage::recipe::RangeLeaf;
 
-/// Segments of the smallest range that is worth a question: 1 GiB, a node of the recipe.
+/// Segments in the smallest range that is worth a remote call: 1 GiB, one node of the recipe.
 const RANGE_MIN: u64 = 256;
-/// And of the largest: 8 GiB, whose leaves are half a megabyte.
+/// Segments in the largest range: 8 GiB, whose leaves take half a megabyte.
 const RANGE_MAX: u64 = 2048;
-/// About how many ranges each worker gets. At the end, one waits for a range of another worker for as long as a fourth of its share takes.
+/// Approximate ranges per worker. The final wait for a helper then lasts at most a quarter of its share.
 const RANGES_EACH: u64 = 4;
 
 #[derive(Debug)]
 enum Standing {
     Free,
-    /// Here, or done with.
+    /// Being read locally, or finished.
     Taken,
-    /// Another worker reads it.
+    /// Being read by a helper.
     Away,
     Made(Vec<RangeLeaf>),
 }
@@ -29,15 +29,15 @@ enum Standing {
 #[derive(Debug)]
 struct State {
     ranges: Vec<(Range<u64>, Standing)>,
-    /// The first that has not come into the recipe.
+    /// The first range that has not entered the recipe.
     next: usize,
 }
 
 #[derive(Debug)]
 pub(super) enum Next {
-    /// To be read here.
+    /// A range to read locally.
     Read(Range<u64>),
-    /// Others have.
+    /// The leaves of a range that a helper has read.
     Made(Vec<RangeLeaf>),
     End,
 }
@@ -49,12 +49,11 @@ pub(super) struct Ranges {
 }
 
 impl Ranges {
-    /// One alone, for a worker that helps.
+    /// A single range, as a helper has.
     pub(super) fn only(segments: Range<u64>) -> Self {
         Self::of(vec![segments])
     }
 
-    /// The ranges of a disk with this number of segments, which this number of other workers may help to read.
     pub(super) fn of_disk(segments: u64, helpers: usize) -> Self {
         let readers = helpers as u64 + 1;
         let each = (segments / (readers * RANGES_EACH)).clamp(RANGE_MIN, RANGE_MAX) / RANGE_MIN * RANGE_MIN;
@@ -80,7 +79,7 @@ impl Ranges {
         self.state.lock().expect("no panic while held")
     }
 
-    /// What comes next here; waits for a range that another worker reads. For one caller.
+    /// Returns the next range, and waits if a helper is still reading it. Only one task may call this.
     pub(super) async fn next(&self) -> Next {
         loop {
             {
@@ -102,19 +101,19 @@ impl Ranges {
                     }
                 }
             }
-            // Keep a permit for a helper that asks a moment later.
+            // `notify_one` stores a permit, so a notification just before this wait is not lost.
             self.news.notified().await;
         }
     }
 
-    /// How many ranges nobody reads yet, but the next one.
+    /// The number of free ranges, not counting the next one.
     pub(super) fn spare(&self) -> usize {
         let state = self.state();
         let free = |(_, standing): &&(Range<u64>, Standing)| matches!(standing, Standing::Free);
         state.ranges[state.next..].iter().skip(1).filter(free).count()
     }
 
-    /// The last range that nobody reads yet, for another worker; none when only the next one is left.
+    /// Takes the last free range for a helper. The next range is always left to this worker.
     pub(super) fn take_last(&self) -> Option<(usize, Range<u64>)> {
         let mut state = self.state();
         let first = state.next + 1;
@@ -125,7 +124,7 @@ impl Ranges {
         Some((at, range.clone()))
     }
 
-    /// The other worker has not read it: it is read here.
+    /// Frees a range that a helper did not finish.
     pub(super) fn give_back(&self, at: usize) {
         self.state().ranges[at].1 = Standing::Free;
         self.news.notify_one();
@@ -174,7 +173,7 @@ mod tests {
         assert_eq!(ranges.take_last(), None, "the next one is this worker's");
         ranges.made(last, vec![RangeLeaf::Hole; 256]);
         assert_eq!(read(&ranges).await, 256..512);
-        // The third range is away: the last one waits for it.
+        // A helper has the third range, so the last one waits for it.
         let waited = tokio::time::timeout(std::time::Duration::from_millis(20), ranges.next()).await;
         assert!(waited.is_err());
         ranges.made(third, vec![RangeLeaf::Hole; 256]);

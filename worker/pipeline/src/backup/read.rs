@@ -1,4 +1,4 @@
-//! Reads the disks of an item side by side. Each is read in its own order, and none waits for another.
+//! Reads the disks of an item concurrently. Each is read in order, and none waits for another.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::error::WorkerError;
 use crate::extent::Extent;
 use crate::source::{DiskSource, SourceError};
 
-/// Segments planned at once: one question for allocated extents per GiB.
+/// Segments planned at once: one query for allocated extents per GiB.
 const WINDOW: u64 = 256;
 
 pub(super) enum ReadError {
@@ -44,12 +44,12 @@ impl From<WorkerError> for ReadError {
     }
 }
 
-/// What comes next of a disk, and what it took to read that.
+/// A disk's next step, with the cost of reading it.
 struct Read {
     step: Step,
-    /// The segments that were read here for it.
+    /// The segments that were read locally for this step.
     segments: Range<u64>,
-    /// The segment's number in the flight. Only what is looked up needs one.
+    /// The segment's flight number. Only segments that are looked up need one.
     number: Option<u64>,
     counts: Counts,
 }
@@ -70,12 +70,12 @@ pub(super) struct Lane {
     /// What may have changed since the parent, if that is known.
     pub(super) changes: Option<Arc<[Extent]>>,
     pub(super) ranges: Arc<Ranges>,
-    /// ◆ Nothing is read before this: a restore that ends meanwhile takes its mark away, and what was read until then would be a mixture.
+    /// ◆ Nothing is read before this check. A restore that finishes meanwhile removes its mark, and earlier reads would mix old and new data.
     pub(super) look: Option<Look>,
 }
 
-/// How many segments of each disk are in work. In total there are two more than cores: while each core cuts one, one is
-/// being read and one waits. Each disk has at least two, so that a slow disk reads the next one while one is being cut.
+/// Segments in flight per disk. The total is cores + 2: one on each core, one being read, and one waiting.
+/// Each disk has at least two, so that a slow disk reads the next segment while one is being cut.
 fn ahead(cores: usize, disks: usize) -> usize {
     let lanes = disks.clamp(1, DISKS_AT_ONCE);
     (cores.max(1) + 2).div_ceil(lanes).max(2)
@@ -126,7 +126,7 @@ pub(super) async fn read_disks(
     Ok(frames.flush().await?)
 }
 
-/// The steps of one disk in order, from other workers and from here.
+/// The steps of one disk in order, both local and from helpers.
 fn steps(lane: &Lane, ahead: usize, flight: &Arc<Flight>) -> BoxStream<'static, Result<Read, ReadError>> {
     let (context, changes) = (Arc::clone(&lane.context), lane.changes.clone());
     let flight = Arc::clone(flight);
@@ -147,7 +147,7 @@ fn steps(lane: &Lane, ahead: usize, flight: &Arc<Flight>) -> BoxStream<'static, 
     .boxed()
 }
 
-/// The segments of a range, in order, some of them in work at once.
+/// Processes up to `ahead` segments of a range concurrently, and yields them in order.
 fn segments(
     context: Arc<DiskContext>,
     range: Range<u64>,

@@ -1,4 +1,4 @@
-//! Fills frames with chunks one after another, for who stores only some: those that are asked for again, and those that a cycle moves.
+//! A sequential frame builder for callers that store only a few chunks: revalidation, and the moves of garbage collection.
 
 use std::pin::Pin;
 
@@ -29,19 +29,18 @@ impl Refill {
         }
     }
 
-    /// Whether there is room for so many bytes more.
     pub fn fits(&self, length: usize) -> bool {
         self.table.bytes() + length <= FRAME_PLAIN_TARGET
     }
 
-    /// Adds a chunk. Returns its place in the frame.
+    /// Adds a chunk, and returns its position in the frame.
     pub fn add(&mut self, id: ChunkId, data: &[u8]) -> u32 {
         self.ids.push(id);
         self.plain.extend_from_slice(data);
         self.table.add(data.len())
     }
 
-    /// Puts the frame into a pack, and begins the next one. Returns where it is; none: there was nothing in it.
+    /// Puts the frame into a pack, and starts the next one. Returns its location, or `None` if it was empty.
     pub async fn place(&mut self, packs: &mut PackWriter) -> Result<Option<Placed>> {
         let Some((table, ids, plain)) = self.take() else {
             return Ok(None);
@@ -50,7 +49,7 @@ impl Refill {
         packs.place(FrameKind::Data, &table, &ids, &coded).await.map(Some)
     }
 
-    /// Lets a core compress the frame, and begins the next one. None: there is nothing in it.
+    /// Starts compressing the frame on `cores`, and starts the next one. Returns `None` if it was empty.
     pub fn code(&mut self, cores: &Cores) -> Option<Coding> {
         let (table, ids, plain) = self.take()?;
         let level = self.compression_level;
@@ -69,7 +68,7 @@ impl Refill {
     }
 }
 
-/// A full frame that a core compresses.
+/// A full frame that is being compressed.
 pub struct Coding {
     table: PiecesBuilder,
     ids: Vec<ChunkId>,
@@ -77,7 +76,7 @@ pub struct Coding {
 }
 
 impl Coding {
-    /// Puts it into a pack when it is compressed. Returns where it is.
+    /// Waits for the compression, puts the frame into a pack, and returns its location.
     pub async fn place(self, packs: &mut PackWriter) -> Result<Placed> {
         let coded = self.coded.await;
         packs.place(FrameKind::Data, &self.table, &self.ids, &coded).await

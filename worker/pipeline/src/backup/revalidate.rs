@@ -1,11 +1,10 @@
-//! Asks for chunks again, if a share of the index got another owner during the backup. The former owner's answers no longer count.
+//! Repeats lookups if an index slot changed owners during the backup, because the former owner's answers are no longer valid.
 //!
-//! The backup walks the new recipes, and asks the new owner for every id of the moved slots that the point needs. This session stores the unknown chunks and
-//! inserts them, even if the recipe's hint leads to a pack of another session. Only then does the commit name the new owner's grant.
+//! The backup walks the new recipes, and looks up every id of the moved slots. It stores and inserts the unknown chunks,
+//! even if the recipe's hint leads to a pack of another session. Only then does the commit name the new owner's grant.
 //!
-//! It skips nodes of the parent itself, because the parent is pinned and everything below it stays. ◆ A node of the same name elsewhere is none of them: it may
-//! lead to places that an index answered.
-//! If damage is known, it skips nothing, because damaged parts of the parent were stored again.
+//! It skips the parent's own nodes, because the parent is pinned. ◆ A node with the same id at another location is not skipped:
+//! its hints may come from index answers. If damage is known, it skips nothing, because damaged parts of the parent were stored again.
 
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ use super::Shares;
 use super::damage::KnownDamage;
 use super::refill::Refill;
 
-/// A disk of the new point, and the one that it followed.
+/// A disk of the new point, and its recipe in the parent.
 pub(super) struct NewDisk {
     pub(super) root: Root,
     pub(super) parent: Option<Arc<Tree>>,
@@ -32,10 +31,10 @@ pub(super) struct Reask<'a> {
     pub(super) reader: &'a Arc<VaultReader>,
     pub(super) index: &'a Arc<dyn ChunkIndex>,
     pub(super) shares: &'a Arc<dyn Shares>,
-    /// Hints into it are none, whoever answers them.
+    /// Answers that point into this damage are ignored.
     pub(super) damage: &'a KnownDamage,
     pub(super) session: IndexSession,
-    /// A part of its own: the numbers of the first one's packs are used up.
+    /// Needs a fresh part id, because the first part's pack numbers are used up.
     pub(super) writer: Writer,
     pub(super) compression_level: i32,
     pub(super) moved: SlotSet,
@@ -48,7 +47,7 @@ struct Needed {
     at: Location,
 }
 
-/// A walk, with what it found and has not asked for yet.
+/// A walk over the recipes, with the ids that await a lookup.
 struct Walk<'a> {
     with: &'a Reask<'a>,
     packs: PackWriter,
@@ -56,7 +55,7 @@ struct Walk<'a> {
     frame: Refill,
 }
 
-/// Asks for everything of the moved slots. When this returns, all of it is known to their present owners, or was inserted there.
+/// Revalidates all ids in the moved slots. On return, the current owners know each id or have been sent an insert for it.
 pub(super) async fn run(with: &Reask<'_>, disks: &[NewDisk]) -> Result<Written> {
     let packs = PackWriter::new(
         Arc::clone(with.vault),
@@ -82,14 +81,14 @@ impl Walk<'_> {
     async fn disk(&mut self, disk: &NewDisk) -> Result<()> {
         let source = Arc::clone(self.with.reader) as Arc<dyn NodeSource>;
         let tree = Tree::new(disk.root, self.with.vault.ids.clone(), source);
-        // The nodes to visit. The last one comes next.
+        // A stack of the nodes to visit.
         let mut todo = vec![(disk.root.depth, 0)];
         while let Some((level, index)) = todo.pop() {
             let Some(child) = tree.child(level, index).await? else {
                 continue;
             };
             if let Some(parent) = &disk.parent
-                // If the parent cannot be read, more ids are asked for, and nothing else changes.
+                // An unreadable parent only costs more lookups.
                 && let Ok(Some(theirs)) = parent.child(level, index).await
                 && (theirs.id, theirs.hint) == (child.id, child.hint)
             {
@@ -157,7 +156,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Stores a piece that others stored: its pack may be one that nobody knows any more, and that goes.
+    /// Stores a piece of another session again. Its pack may no longer be indexed, and may be deleted.
     async fn store(&mut self, piece: Needed) -> Result<()> {
         let Needed { is_chunk, id, at } = piece;
         match is_chunk {

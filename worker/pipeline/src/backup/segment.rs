@@ -1,4 +1,4 @@
-//! Handles one segment: reads, cuts and names it, compares it with the parent, and asks the index. Many segments run side by side, in any order.
+//! Processes one segment: reads, cuts and hashes it, compares it with the parent, and queries the index. Segments run concurrently, in any order.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,7 +28,7 @@ use crate::extent::Extent;
 use crate::progress::{Lookups, Progress, Stage};
 use crate::source::DiskSource;
 
-/// Buffers of one segment, used again: fresh ones would cost page faults for every byte.
+/// Reusable segment buffers. Fresh ones would fault on every page.
 #[derive(Debug, Default)]
 pub(super) struct BufferPool {
     free: Mutex<Vec<BytesMut>>,
@@ -47,7 +47,7 @@ impl BufferPool {
     }
 }
 
-/// A buffer that goes back when the last slice of it is dropped.
+/// A buffer that returns to the pool when its last slice is dropped.
 struct Pooled {
     buffer: BytesMut,
     length: usize,
@@ -72,7 +72,6 @@ impl Drop for Pooled {
 
 pub(super) struct DiskContext {
     pub(super) vault: Arc<Vault>,
-    /// Reads what an answer of the index leads to.
     pub(super) reader: Arc<VaultReader>,
     pub(super) index: Arc<dyn ChunkIndex>,
     pub(super) session: IndexSession,
@@ -82,9 +81,9 @@ pub(super) struct DiskContext {
     pub(super) disk: String,
     pub(super) parent: Option<Arc<Tree>>,
     pub(super) damage: Arc<KnownDamage>,
-    /// Whether to wait for chunks that others are storing. Do not wait on a disk whose content may be another one when it is read again.
+    /// Whether to wait for chunks that other sessions are storing. False if the disk may change before it is read again.
     pub(super) defers: bool,
-    /// The segment that was read last had the fingerprint of the parent. Then the next one probably has that, too.
+    /// The last segment had the parent's fingerprint, so the next one is probably unchanged too.
     pub(super) was_unchanged: AtomicBool,
     pub(super) cores: Arc<Cores>,
     pub(super) buffers: Arc<BufferPool>,
@@ -92,7 +91,7 @@ pub(super) struct DiskContext {
 }
 
 impl DiskContext {
-    /// Where these segments lie; the last one of a disk can be short.
+    /// The byte extent of these segments. A disk's last segment can be short.
     pub(super) fn extent(&self, segments: &Range<u64>) -> Extent {
         let offset = segments.start * SEGMENT;
         Extent {
@@ -138,7 +137,7 @@ impl DiskContext {
         }
     }
 
-    /// Does with one segment what the plan says. Returns the result (a hole, stored or new) and the counts.
+    /// Executes the plan for one segment.
     pub(super) async fn run(self: Arc<Self>, segment: u64, todo: Todo) -> Result<(Step, Counts), WorkerError> {
         let mut counts = Counts::default();
         let mut todo = todo;
@@ -186,7 +185,7 @@ impl DiskContext {
 
     /// The parent's leaf, if the page cache shows that the segment has its fingerprint.
     ///
-    /// Any other segment is read anew, and all that is stored of it comes from that one read. So a name never belongs to other bytes than its chunk.
+    /// Any other segment is read again, and everything stored of it comes from that one read. So a chunk's id always matches its bytes.
     async fn unchanged_in_cache(&self, segment: u64, reads: &[Range<u64>]) -> Option<Child> {
         if !self.was_unchanged.load(Ordering::Relaxed) || !self.source.is_cached() {
             return None;
@@ -203,7 +202,7 @@ impl DiskContext {
         (now.await? == before).then_some(child)
     }
 
-    /// The fingerprint of a leaf. If damage is known, there is none: the segment must be named to find out which of its chunks are damaged.
+    /// A leaf's fingerprint, or `None` if damage is known. Then the segment must be cut and hashed to find its damaged chunks.
     fn trusted_print(&self, child: Child) -> Option<Fingerprint> {
         child.print.filter(|_| self.damage.is_empty())
     }
@@ -263,7 +262,7 @@ impl DiskContext {
         }
     }
 
-    /// Follows the parent by known changes; `None` when it cannot be followed here.
+    /// Builds the segment from the parent and the known changes. Returns `None` if the parent is unusable here.
     async fn follow_parent(&self, segment: u64, todo: &Todo, counts: &mut Counts) -> Result<Option<Step>, WorkerError> {
         let Some(tree) = &self.parent else { return Ok(None) };
         let Ok(child) = tree.child(0, segment).await else {
@@ -346,7 +345,7 @@ impl DiskContext {
         self.place(segment, child, new, Some(leaf), counts).await.map(Some)
     }
 
-    /// Finds the chunks of a leaf, first in the parent at the same place, and otherwise in the index. The vault may have the leaf itself, too.
+    /// Locates a leaf's chunks, first in the parent at the same offset, then in the index. The vault may also have the leaf itself.
     async fn place(
         &self,
         segment: u64,
@@ -361,7 +360,7 @@ impl DiskContext {
         });
         let chunks = leaf.runs.iter().filter(|run| !matches!(run, Run::Hole { .. })).count() as u64;
         let parents_leaf = match (same, parents_leaf) {
-            // Equal names mean equal segments. Unless damage is known, not even the parent's leaf is read.
+            // Equal ids mean equal segments. Unless damage is known, not even the parent's leaf is read.
             (Some(child), _) if self.damage.is_empty() => {
                 counts.chunks_known += chunks;
                 return Ok(self.inherited(segment, child, counts));
@@ -431,15 +430,14 @@ impl DiskContext {
         })
     }
 
-    /// Whether no damage is known.
     pub(super) fn is_undamaged(&self) -> bool {
         self.damage.is_empty()
     }
 
-    /// The leaf that the index knows, if it does as well as the new one: each of its hints leads to where this session found the chunk.
+    /// Reuses the leaf that the index knows, if each of its hints equals the location at which this session found the chunk.
     ///
-    /// ◆ Other hints may lead to packs that were struck before this session opened. Nobody would wait for it before these packs go. A leaf that cannot be read
-    /// is written anew.
+    /// ◆ Other hints may lead to packs that were condemned before this session opened, whose deletion would not wait for it.
+    /// An unreadable leaf is written again.
     pub(super) async fn take_over(&self, segment: u64, leaf: &NewLeaf, answer: Answer) -> Option<Child> {
         let Answer::Known(hint) = answer else { return None };
         let found = leaf.places()?;
@@ -460,13 +458,13 @@ impl DiskContext {
         }
     }
 
-    /// The leaf at this very place, and no other copy of it: that would have other hints.
+    /// Reads the leaf at exactly this location, because another copy may have other hints.
     async fn leaf_at(&self, segment: u64, id: ChunkId, at: Location) -> tresor_storage::Result<Leaf> {
         let bytes = self.reader.frame(FrameKind::Recipe, at).await?.at(at.place)?;
         Ok(Leaf::decode(&bytes, &self.vault.ids, id, self.grains(segment))?)
     }
 
-    /// What an answer is worth: hints into known damage are none.
+    /// Turns an answer into `New` if it points into known damage, or is a reservation that this disk cannot wait for.
     pub(super) fn believed(&self, answer: Answer) -> Answer {
         match answer {
             Answer::Known(at) if self.damage.harms(at) => Answer::New,
@@ -475,7 +473,7 @@ impl DiskContext {
         }
     }
 
-    /// Takes over the locations of chunks that the parent has at the same place.
+    /// Reuses the locations of chunks that the parent has at the same offset.
     async fn inherit(&self, leaf: &Leaf, runs: &mut [Run]) {
         let harmed = self.damage.harmed(&leaf.hints(), &self.reader).await;
         let mut parents = EntriesByPlace::new(leaf);
@@ -502,7 +500,7 @@ impl DiskContext {
 /// The entries of a leaf by the grain where each begins.
 struct EntriesByPlace<'a> {
     rest: std::slice::Iter<'a, Entry>,
-    /// Where the first of the rest begins.
+    /// The grain at which `rest` begins.
     start: u32,
 }
 
@@ -514,7 +512,7 @@ impl<'a> EntriesByPlace<'a> {
         }
     }
 
-    /// The entry that begins at that grain. It is asked for grains in ascending order.
+    /// The entry that begins at `grain`. Calls must come in ascending order.
     fn at(&mut self, grain: u32) -> Option<&'a Entry> {
         while self.start < grain {
             self.start += self.rest.next()?.grains();
@@ -538,7 +536,7 @@ fn counted(answers: &[Answer], asked: usize) -> Lookups {
     said
 }
 
-/// What a segment that was read turned out to be.
+/// The classification of a segment after it was read.
 enum Named {
     Hole,
     Unchanged,
@@ -593,7 +591,7 @@ fn cut_and_name(vault: &Vault, cutter: &Cutter, data: &Bytes) -> Vec<Run> {
         .collect()
 }
 
-/// The name of the leaf that has these runs; `None` when there is no chunk.
+/// The id of the leaf with these runs, or `None` if all are holes.
 fn name_leaf(vault: &Vault, runs: &[Run]) -> Option<ChunkId> {
     if runs.iter().all(|run| matches!(run, Run::Hole { .. })) {
         return None;

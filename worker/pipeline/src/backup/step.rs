@@ -1,20 +1,20 @@
-//! A segment on its way into the recipe: `segment` finds out what it is, `frames` gives its new chunks their places, and `packer` writes its leaf.
+//! The types between the stages: `segment` classifies a segment, `frames` places its new chunks, and `packer` writes its leaf.
 
 use bytes::Bytes;
 use tresor_storage::chunk::Fingerprint;
 use tresor_storage::ids::{ChunkId, Location};
 use tresor_storage::recipe::{Child, RangeLeaf};
 
-/// What comes next of a disk, in its order.
+/// The next part of a disk, in disk order.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// So many segments with nothing in them.
+    /// A number of empty segments.
     Holes(u64),
     /// A segment whose leaf is stored already.
     Stored(Child),
     /// A segment whose leaf has still to be written.
     New(NewLeaf),
-    /// A segment that waits for other sessions. The packer is told later, under this key, which of the steps above it became.
+    /// A segment that waits for other sessions. The packer later receives its final step under this key.
     Deferred(u64),
     /// Segments that another worker has read and stored.
     Made(Vec<RangeLeaf>),
@@ -24,14 +24,14 @@ pub(super) enum Step {
 #[derive(Debug)]
 pub(super) struct NewLeaf {
     pub(super) id: ChunkId,
-    /// The segment's, if it was read whole.
+    /// The segment's fingerprint, if it was read in full.
     pub(super) print: Option<Fingerprint>,
-    /// They tile the segment.
+    /// These cover the segment without gaps.
     pub(super) runs: Vec<Run>,
 }
 
 impl NewLeaf {
-    /// Where its chunks are, in order. None if some of them are not stored yet, or only by this session.
+    /// The locations of its chunks, in order. `None` if some are not stored yet, or only by this session.
     pub(super) fn places(&self) -> Option<Vec<Location>> {
         let chunks = self.runs.iter().filter(|run| !matches!(run, Run::Hole { .. }));
         let places = chunks.map(|run| match run {
@@ -50,7 +50,7 @@ impl NewLeaf {
     }
 }
 
-/// A run of grains in a segment: a hole, or a chunk and its place. It starts as [`Run::New`], and becomes what its leaf can name.
+/// A run of grains in a segment: a hole or a chunk. A chunk starts as [`Run::New`], and ends in a state that gives its location.
 #[derive(Debug)]
 pub(super) enum Run {
     Hole {
@@ -67,12 +67,12 @@ pub(super) enum Run {
         id: ChunkId,
         data: Bytes,
     },
-    /// A chunk that another session is storing. It is asked for again later, and read again if that session has not stored it by then.
+    /// A chunk that another session is storing. It is looked up again later, and read again if it is still missing.
     Reserved {
         grains: u8,
         id: ChunkId,
     },
-    /// A chunk in a frame of this session. The packer knows by the frame's ticket where the frame lies, or will know.
+    /// A chunk in a frame of this session. The packer maps the ticket to the frame's location once the frame is placed.
     Framed {
         grains: u8,
         id: ChunkId,

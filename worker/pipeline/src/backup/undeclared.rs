@@ -1,13 +1,11 @@
-//! Raw disks that look like something else, because nobody said how to read them.
+//! Handles disks without a declared format that are read as raw, but look like another format.
 //!
-//! libvirt calls images of snapshots `web.snap1`, and OpenStack calls every disk `disk`. Stored as raw disks, such
-//! images lack the image below them, and nobody can use what a restore returns. But a guest can write any header into
-//! its own disk. So a file's content never decides how it is read, but only when a person is asked:
-//! - The first backup of such a file is refused, with a question.
-//! - If the disk was stored as a raw one before, later backups go on with a warning. Otherwise a guest could stop its
-//!   own backups by writing a header. They also go on if an earlier point is unreadable.
-//! - A person may change the path of a disk to an image above it, as for a snapshot. Then the file has another size and
-//!   another beginning than before. A guest can change the beginning of its disk, but not the size.
+//! libvirt names snapshot overlays `web.snap1`, and OpenStack names every disk `disk`. Stored as raw, such an image lacks its backing file,
+//! so its restore is useless. But a guest can write any header into its own disk. So content never selects the format; it only prompts the user:
+//! - The first backup of such a file is refused, and asks for the format.
+//! - If the disk was stored as raw before, later backups continue with a warning. Otherwise a guest could stop its own backups
+//!   by writing a header. They also continue if an earlier point is unreadable.
+//! - A user may switch a disk's path to an overlay, as for a snapshot. Then both size and header change. A guest can change only the header.
 
 use std::sync::Arc;
 
@@ -18,7 +16,7 @@ use super::{BackupDisk, BackupRequest, Engine};
 use crate::error::WorkerError;
 use crate::source::{DiskFormat, Likeness, SourceError};
 
-/// Refuses disks if a person has to say how to read them. Returns warnings about disks that are stored in spite of doubts.
+/// Refuses disks whose format the user must declare. Returns warnings for doubtful disks that are stored anyway.
 pub(super) async fn check(engine: &Engine, request: &BackupRequest) -> Result<Vec<String>, WorkerError> {
     let mut warnings = Vec::new();
     for disk in &request.disks {
@@ -59,7 +57,7 @@ async fn was_stored_so(engine: &Engine, request: &BackupRequest, disk: &BackupDi
         && (before.root.size == disk.source.size() || began_like(engine, before.root, likeness).await)
 }
 
-/// Whether a stored disk looked the same. What cannot be read is no reason to stop.
+/// Whether the stored disk began with the same format's header. Unreadable data counts as a match.
 async fn began_like(engine: &Engine, root: Root, likeness: Likeness) -> bool {
     let tree = Tree::new(
         root,
@@ -75,7 +73,7 @@ async fn began_like(engine: &Engine, root: Root, likeness: Likeness) -> bool {
     };
     match start.await {
         Ok(start) => start.is_some_and(|start| {
-            // Leave out what fills up the last grain of a small disk.
+            // Drop the padding of a small disk's last grain.
             let end = start.len().min(usize::try_from(root.size).unwrap_or(usize::MAX));
             Likeness::of(&start[..end]) == Some(likeness)
         }),

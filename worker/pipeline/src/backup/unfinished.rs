@@ -1,4 +1,4 @@
-//! Refuses disks that a restore in place has begun and not finished: they are neither what they were nor what they are to be.
+//! Refuses disks with an unfinished in-place restore, because they mix old and new data.
 
 use std::sync::Arc;
 
@@ -11,13 +11,13 @@ use crate::error::WorkerError;
 use crate::source::{DiskSource, SourceError, buffer};
 use crate::unfinished::{HEAD, Mark, SECTOR, TAIL, are_blank};
 
-/// Whether a restore has left a disk unfinished. Clones are the same look.
+/// The check whether a restore has left a disk unfinished. Clones share one check.
 pub(super) type Look = Shared<BoxFuture<'static, Option<Mark>>>;
 
 /// Reads one sector of a disk, or a little more if that has a mark.
 pub(super) fn look(ids: &IdKeys, disk: &BackupDisk) -> Look {
     let (ids, source) = (ids.clone(), Arc::clone(&disk.source));
-    // What cannot be read is found by the backup itself.
+    // The backup itself reports read errors.
     let looking = async move { mark_of(&ids, source.as_ref()).await.unwrap_or_default() };
     looking.boxed().shared()
 }

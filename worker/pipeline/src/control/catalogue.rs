@@ -1,4 +1,4 @@
-//! Finds the catalogue that counts, for readers and for the writer.
+//! Finds the current catalogue, for readers and for the writer.
 
 use std::collections::BTreeSet;
 
@@ -15,25 +15,21 @@ use tresor_vocabulary::failure::Kind;
 
 /// How many names in `catalog/` are listed. Each cluster keeps at most three catalogues, with at most 64 parts each.
 const NAMES_MAX: usize = 16_384;
-/// How often a listing is repeated when a listed catalogue is gone at reading: a newer one is there then.
+/// How often to list again if a listed catalogue has vanished, which means that a newer one exists.
 const LISTINGS_MAX: u32 = 3;
 
-/// The catalogue that counts, and what else is there.
+/// The newest readable catalogue.
 #[derive(Debug, Default)]
 pub struct Found {
-    /// Its name; none when no catalogue was ever written, or none can be read.
+    /// `None` if no catalogue was ever written, or none is readable.
     pub id: Option<CatalogueId>,
-    /// What it says.
     pub catalogue: Catalogue,
-    /// Newer ones that cannot be read: what they said is not known.
+    /// Newer catalogues that are unreadable.
     pub damaged: Vec<(String, Error)>,
 }
 
-/// Reads the newest catalogue, or the next one if that is damaged. An older catalogue can only show a point that was
-/// removed since, or hide one that was shown again. Both points exist in any case.
-///
-/// # Errors
-/// Those of the store; [`Kind::Unsupported`] for a catalogue of a newer program.
+/// Reads the newest undamaged catalogue. An older one can only show a point that was soft-deleted since, or hide an undeleted one.
+/// Both points still exist. Fails with [`Kind::Unsupported`] for a catalogue of a newer version.
 pub async fn read_newest(vault: &Vault) -> Result<Found> {
     let mut listings = 0;
     'list: loop {
@@ -63,7 +59,7 @@ pub async fn read_newest(vault: &Vault) -> Result<Found> {
     }
 }
 
-/// Reads one. If it is damaged in one of several stores, another one may have it whole.
+/// Reads one catalogue. If it is damaged in one store, the other stores are tried.
 async fn read(vault: &Vault, id: CatalogueId) -> Result<Catalogue> {
     let name = id.object_name();
     let open = |bytes: &Bytes| Catalogue::open(&vault.keyring, vault.id, id, bytes);
@@ -71,10 +67,7 @@ async fn read(vault: &Vault, id: CatalogueId) -> Result<Catalogue> {
     read.doing(|| format!("read {name}"))
 }
 
-/// What a coordinator said in a catalogue: all of its parts.
-///
-/// # Errors
-/// Errors of the store, and [`Kind::Corrupt`] if a part is missing or is not the one that the catalogue names.
+/// Reads the cluster state from all parts of a catalogue. Fails with [`Kind::Corrupt`] if a part is missing or does not match.
 pub async fn read_state(vault: &Vault, id: CatalogueId, catalogue: &Catalogue) -> Result<Vec<u8>> {
     let mut state = catalogue.cluster_state.to_vec();
     for (number, part) in (0..).zip(&catalogue.parts) {
@@ -95,11 +88,8 @@ pub async fn read_state(vault: &Vault, id: CatalogueId, catalogue: &Catalogue) -
     Ok(state)
 }
 
-/// What coordinators wrote about the vault, from the newest readable catalogue that has such a part. A home that held
-/// the vault later adds nothing. Also returns the catalogue's name.
-///
-/// # Errors
-/// Those of the store; [`Kind::Unsupported`] for a catalogue of a newer program.
+/// Reads the newest readable cluster state, and the id of its catalogue. Skips catalogues of homes that held the vault later.
+/// Fails with [`Kind::Unsupported`] for a catalogue of a newer version.
 pub async fn read_newest_of_coordinators(vault: &Vault) -> Result<Option<(CatalogueId, Vec<u8>)>> {
     for id in list(vault).await? {
         let name = id.object_name();
@@ -121,10 +111,7 @@ pub async fn read_newest_of_coordinators(vault: &Vault) -> Result<Option<(Catalo
     Ok(None)
 }
 
-/// The lists of packs that catalogues name. One that cannot be read names none, as nobody goes by it.
-///
-/// # Errors
-/// As [`read_newest`].
+/// The pack lists that catalogues refer to. Unreadable catalogues are skipped, because no reader can use them.
 pub async fn lists_named(vault: &Vault) -> Result<BTreeSet<ListId>> {
     let mut named = BTreeSet::new();
     for id in list(vault).await? {
@@ -137,9 +124,9 @@ pub async fn lists_named(vault: &Vault) -> Result<BTreeSet<ListId>> {
     Ok(named)
 }
 
-/// Which of the earlier catalogues (newest first) can go when `ours` exists. The newest three stay, with ours among
-/// them. The newest one of every cluster before ours stays, too, because only it has that cluster's policies and holds.
-/// All of them rank below the new one, except later ones of its own cluster that a late writer does not know.
+/// The earlier catalogues (newest first) that can be deleted once `ours` exists. The newest three stay, including ours.
+/// The newest one of each former cluster stays too, because only it has that cluster's policies and holds.
+/// All of `before` rank below `ours`, except later ones of its own cluster that a late writer does not know.
 pub fn superseded(before: &[CatalogueId], ours: CatalogueId) -> impl Iterator<Item = CatalogueId> {
     let mut clusters = BTreeSet::from([ours.cluster]);
     let older = before
@@ -151,7 +138,7 @@ pub fn superseded(before: &[CatalogueId], ours: CatalogueId) -> impl Iterator<It
         .map(|(_, id)| *id)
 }
 
-/// Whether an error tells of one object, and not of the store, the keys or the program.
+/// Whether an error concerns one object, rather than the store, the keys or the program.
 pub fn is_damage(error: &Error) -> bool {
     match error {
         Error::While(_, source) => is_damage(source),
@@ -163,13 +150,13 @@ pub fn is_damage(error: &Error) -> bool {
     }
 }
 
-/// All that are listed, newest first.
+/// Lists all catalogues, newest first.
 pub async fn list(vault: &Vault) -> Result<Vec<CatalogueId>> {
     Ok(list_with_parts(vault).await?.0)
 }
 
-/// Which parts can go if only these catalogues stay: those of deleted catalogues, and those of interrupted attempts.
-/// Our parts with later numbers belong to a later attempt that is running.
+/// The parts that can be deleted if only the catalogues in `stay` remain: those of deleted catalogues and of interrupted attempts.
+/// Our parts with later numbers stay, because they belong to a running attempt.
 pub fn unneeded(
     parts: &[(CatalogueId, u16)],
     stay: &BTreeSet<(ClusterId, u64)>,
@@ -182,7 +169,7 @@ pub fn unneeded(
     parts.iter().filter(is_unneeded).copied().collect()
 }
 
-/// As [`list`], and all parts that are listed.
+/// As [`list`], and also returns all parts.
 pub async fn list_with_parts(vault: &Vault) -> Result<(Vec<CatalogueId>, Vec<(CatalogueId, u16)>)> {
     let (catalogues, parts) = list_unsorted(vault).await?;
     if catalogues.len() < 2 {
@@ -198,7 +185,7 @@ pub async fn list_with_parts(vault: &Vault) -> Result<(Vec<CatalogueId>, Vec<(Ca
     Ok((newest_first(catalogues, &claims), parts))
 }
 
-/// All catalogues and parts, in no order: for whoever asks only for those of one cluster.
+/// All catalogues and parts, unordered, for callers that need only those of one cluster.
 pub async fn list_unsorted(vault: &Vault) -> Result<(Vec<CatalogueId>, Vec<(CatalogueId, u16)>)> {
     let mut catalogues = Vec::new();
     let mut parts = Vec::new();
@@ -234,7 +221,7 @@ mod tests {
             (id(7, 50), 0),
             (id(7, 40), 0),
             (id(3, 90), 1),
-            // Of one that went, of an attempt that broke off, of a cluster that was fenced, and of a later attempt.
+            // Parts of a deleted catalogue, an interrupted attempt, a fenced cluster, and a later attempt.
             (id(7, 30), 0),
             (id(7, 45), 0),
             (id(3, 91), 0),
@@ -256,7 +243,7 @@ mod tests {
             [id(7, 20), id(3, 8)],
             "the newest of another cluster stays: nobody else knows what it says"
         );
-        // Repeated, or late: what has its own number or a later one stays.
+        // A repeated or late write keeps catalogues with the same or a later number.
         assert_eq!(superseded(&[id(7, 60), id(7, 50), id(7, 40), id(7, 30)]), []);
     }
 }

@@ -1,4 +1,4 @@
-//! Lists of packs as the log names them: which packs are good, struck or gone. [`tresor_storage::sweep`] describes what is in them.
+//! Pack lists, which say which packs are good, condemned or deletable. [`tresor_storage::sweep`] describes their content.
 
 use std::sync::Arc;
 
@@ -14,22 +14,17 @@ use tresor_vocabulary::ids::SessionId;
 
 use super::ControlError;
 
-/// A list of packs, as the log knows it.
+/// The log's record of a pack list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownList {
-    /// Its name in the store.
     pub id: ListId,
-    /// The entry of the log that reported it, or took it over. Lists with higher numbers are newer.
+    /// The log entry that reported or adopted the list. Higher numbers are newer.
     pub number: u64,
-    /// The entry of the log by which it counted. 0: it does not count yet.
+    /// The log entry with which the list took effect, or 0 if it has not yet.
     pub counted: u64,
 }
 
 impl KnownList {
-    /// Reads it for an index.
-    ///
-    /// # Errors
-    /// Those of the store; damage.
     pub async fn read(self, vault: &Vault) -> Result<Arc<ByList>> {
         let list = Arc::new(read_list(vault, self.id).await?);
         let number = self.number;
@@ -37,13 +32,10 @@ impl KnownList {
     }
 }
 
-/// Reads a list that counts, for whoever decides what goes. If it is damaged, the list before it is enough.
+/// Reads an effective list, to decide what may be deleted. If it is damaged, falls back to the previous list.
 ///
-/// ◆ A pack is struck one list before it goes. So the list before hides all packs that the damaged one lets go. But it does not know the newest strikes. So no
-/// index goes by it in place of the newest one.
-///
-/// # Errors
-/// Those of the store; damage of both lists.
+/// ◆ A pack is condemned one list before it becomes deletable. So the previous list hides all packs that the damaged one releases.
+/// But it lacks the newest condemnations, so no index may use it in place of the newest list.
 pub async fn read_or_before(vault: &Vault, id: ListId) -> Result<List> {
     let lost = match read_list(vault, id).await {
         Err(error) if error.is_lost() => error,
@@ -56,10 +48,8 @@ pub async fn read_or_before(vault: &Vault, id: ListId) -> Result<List> {
     read_list(vault, before).await
 }
 
-/// As [`read_or_before`], of a list that nobody deletes by: the store may be lost that had it, and what it moved. None: there was none before it either.
-///
-/// # Errors
-/// Those of the store; damage of the list before.
+/// As [`read_or_before`], for callers that delete nothing. The store with the list and its moved data may be lost.
+/// Returns `None` if there is no earlier list either.
 pub async fn read_or_any_before(vault: &Vault, id: ListId) -> Result<Option<List>> {
     match read_list(vault, id).await {
         Err(error) if error.is_lost() || error.is_unseen() => {}
@@ -71,12 +61,8 @@ pub async fn read_or_any_before(vault: &Vault, id: ListId) -> Result<Option<List
     }
 }
 
-/// Whether it is right that a store lacks a pack that it had, because a cycle let it go. `there` is the vault in this store alone.
-///
-/// Perhaps only a lost store has the newest list. Then the lists in this store say whether that is so: a store deletes only by lists that it has.
-///
-/// # Errors
-/// Those of the store; damage of its lists.
+/// Whether garbage collection explains a pack's absence from a store. `there` is the vault in this store alone.
+/// If only a lost store has the newest list, this store's own lists decide, because a store deletes only by lists that it has.
 pub async fn was_let_go(vault: &Vault, there: &Vault, newest: Option<KnownList>, pack: PackId) -> Result<bool> {
     let Some(newest) = newest else { return Ok(false) };
     match read_or_before(vault, newest.id).await {
@@ -86,10 +72,7 @@ pub async fn was_let_go(vault: &Vault, there: &Vault, newest: Option<KnownList>,
     }
 }
 
-/// Reads the newest list that is in the store, whether it counts or not. None: there is none.
-///
-/// # Errors
-/// Those of the store; damage.
+/// Reads the newest list in the store, whether or not it has taken effect.
 pub(crate) async fn read_newest_list(vault: &Vault) -> Result<Option<List>> {
     match newest(vault, None, |_| true).await? {
         Some(id) => read_list(vault, id).await.map(Some),
@@ -97,13 +80,13 @@ pub(crate) async fn read_newest_list(vault: &Vault) -> Result<Option<List>> {
     }
 }
 
-/// The list before: of the same cluster, or of the one that held the vault before. Those that never counted were deleted with the packs of the next one.
+/// The previous list, of the same cluster or of the vault's former holder. Lists that never took effect were deleted with the next one's packs.
 async fn before(vault: &Vault, id: ListId) -> Result<Option<ListId>> {
     let is_older = |list: &ListId| list.cluster != id.cluster || list.begin < id.begin;
     newest(vault, Some(id.cluster), is_older).await
 }
 
-/// The newest list that is meant. It is of the cluster that holds the vault, or of `from`, or of the next one before that has such a list.
+/// The newest list that matches `is_meant`. The search starts at `from` or the current holder, and goes back through former holders.
 async fn newest(vault: &Vault, from: Option<ClusterId>, is_meant: impl Fn(&ListId) -> bool) -> Result<Option<ListId>> {
     let mut lists = Vec::new();
     let mut listing = vault.backend.list(names::LISTS);
@@ -126,27 +109,24 @@ async fn newest(vault: &Vault, from: Option<ClusterId>, is_meant: impl Fn(&ListI
     }))
 }
 
-/// What the log knows of the cycles of a vault, and of their lists.
+/// The log's record of a vault's garbage collection runs and their pack lists.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogLists {
-    /// The newest list; none: every pack is good.
+    /// `None` means that every pack is good.
     pub newest: Option<KnownList>,
-    /// Begin of the newest cycle that has ended after its list counted.
+    /// The `begin` of the newest run that ended after its list took effect.
     pub ended: u64,
-    /// Begin of the cycle that runs; 0: none does.
+    /// The `begin` of the current run, or 0.
     pub cycle: u64,
-    /// Begins of the cycles that have ended since, and whose lists never counted. The store may have lists of theirs.
+    /// The `begin` of each run that has ended since without an effective list. The store may still have lists of these runs.
     pub uncounted: Vec<u64>,
 }
 
 impl LogLists {
-    /// ◆ Nobody writes for an older copy of the log. The store may have a list of this cluster that the log does not know. Then the log is such a copy, and
-    /// would give away numbers that it gave before.
+    /// ◆ Refuses writes for a rolled-back log, which would reissue numbers. A list of this cluster that the log does not know reveals the rollback.
     ///
-    /// `session` is that of the lease, which says what the log knew then.
-    ///
-    /// # Errors
-    /// [`ControlError::OldLog`] if the next lease may know the list; [`ControlError::LostLog`] if none will; those of the store.
+    /// `session` is that of the lease, and dates what the log knew.
+    /// Fails with [`ControlError::OldLog`] if the next lease may know the list, and with [`ControlError::LostLog`] if none will.
     pub async fn check(&self, vault: &Vault, cluster: ClusterId, session: SessionId) -> Result<(), ControlError> {
         let mut listing = vault.backend.list(names::LISTS);
         while let Some(object) = listing
@@ -156,7 +136,7 @@ impl LogLists {
         {
             match names::parse_list(&object.name) {
                 Some(list) if list.cluster == cluster => self.check_one(list, session)?,
-                // A part, which its list tells of, or the list of a former holder.
+                // A part of a list, which is checked through its list, or a former holder's list.
                 _ => {}
             }
         }
@@ -169,7 +149,7 @@ impl LogLists {
         }
         let there = names::list(list);
         match list.begin > session.0 {
-            // Its cycle began after this lease was given.
+            // Its garbage collection run began after this lease was granted.
             true => Err(ControlError::OldLog { there, ours: session }),
             false => Err(ControlError::LostLog { there }),
         }
@@ -206,7 +186,7 @@ mod tests {
         Vault::new(VaultId([1; 16]), Profile::default(), backend, Keyring::generate())
     }
 
-    /// What a lease with session 50 hears. Its log knows that the list of cycle 20 counted, that cycle 30 ended without one, and that cycle 40 runs.
+    /// Checks a list under a lease with session 50. In its log, the list of run 20 took effect, run 30 ended without one, and run 40 is active.
     async fn checked(lists: &[ListId]) -> Result<(), ControlError> {
         let store = Memory::new();
         for id in lists {

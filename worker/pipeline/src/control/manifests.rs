@@ -8,15 +8,12 @@ use tresor_storage::vault::{Vault, names};
 use tresor_storage::{Doing as _, FormatError, Result};
 use tresor_vocabulary::ids::{ItemId, PointId, hex};
 
-/// Reads the manifest of that name, and its BLAKE3.
-///
-/// # Errors
-/// Those of the store; damage.
+/// Reads a manifest, and returns it with its BLAKE3 hash.
 pub async fn read(vault: &Vault, name: &str) -> Result<(Manifest, [u8; 32])> {
     read_with(vault, name, |_| Ok(())).await
 }
 
-/// Reads a manifest whose BLAKE3 passes `check`. If one of several stores has none, another one may.
+/// Reads a manifest whose hash passes `check`. If it fails in one store, the other stores are tried.
 async fn read_with(
     vault: &Vault,
     name: &str,
@@ -32,10 +29,7 @@ async fn read_with(
     read.doing(|| format!("read {name}"))
 }
 
-/// Reads the manifest of a point, and no other than the one that counts.
-///
-/// # Errors
-/// As [`read`]; [`FormatError::Mismatch`] if it was replaced.
+/// Reads a point's committed manifest. Fails with [`FormatError::Mismatch`] if it was replaced.
 pub async fn read_logged(vault: &Vault, item: ItemId, point: PointId, hash: &[u8; 32]) -> Result<Manifest> {
     let check = |found: &[u8; 32]| match found == hash {
         true => Ok(()),
@@ -47,7 +41,7 @@ pub async fn read_logged(vault: &Vault, item: ItemId, point: PointId, hash: &[u8
     Ok(read_with(vault, &names::point(item, point), check).await?.0)
 }
 
-/// Whether retention can tell how old a point is. A guess might remove it.
+/// Whether a point's timestamps parse. Retention must not guess them, or it might expire the point.
 pub fn has_times(manifest: &Manifest) -> bool {
     let is_time = |text: &str| text.parse::<Timestamp>().is_ok();
     is_time(&manifest.time) && manifest.keep_until.as_deref().is_none_or(is_time)

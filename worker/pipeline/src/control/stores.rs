@@ -1,6 +1,4 @@
-//! What an attempt does with all stores to which it writes: it looks at their claims, and puts the manifest of its point wherever the point is whole.
-//!
-//! A vault with one store is the simple case of each of these.
+//! Checks the claims in all stores of an attempt, and writes its manifest to each store that has the complete point.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +20,10 @@ use crate::error::cause;
 /// How long a backup waits for the claims of a store to which it does not write.
 const REPLICA_CLAIMS_MAX: Duration = Duration::from_secs(2);
 
-/// Checks that no claim outranks ours, in any store to which this attempt writes.
+/// Checks that no claim outranks ours in any store to which this attempt writes. Fails with a retry if fewer than the write quorum remain.
 ///
-/// ◆ A cluster that takes a vault over in one store may not see the others. So one claim above ours stops all our writing. A store that no longer has our claim,
-/// or does not answer, gets nothing more of this attempt, and its point does not count as whole there.
-///
-/// # Errors
-/// [`ControlError::Fenced`]; a retry if fewer stores are left than have to have the point.
+/// ◆ A cluster that takes a vault over in one store may not see the others. So one higher claim stops all our writing.
+/// A store that has lost our claim, or does not answer, gets no more writes from this attempt. The point does not count as complete there.
 pub async fn check_claims(vault: &Vault, ours: ListedClaim) -> Result<(), ControlError> {
     let id = vault.id;
     let Some(copies) = vault.copies() else {
@@ -55,11 +50,8 @@ pub async fn check_claims(vault: &Vault, ours: ListedClaim) -> Result<(), Contro
 
 /// As [`check_claims`], and also in the stores to which this attempt does not write.
 ///
-/// ◆ Another site takes the vault over in its own store, which only follows here. It never learns of later backups, so none may be acknowledged. A store that does not
-/// answer stops no backup. The leader has its claims read again and again, and the log refuses commits as soon as a higher one shows.
-///
-/// # Errors
-/// As [`check_claims`].
+/// ◆ Another site may take the vault over in its own store, our asynchronous replica. It never learns of later backups, so none may be acknowledged.
+/// An unreachable replica stops no backup. The leader has its claims polled, and the log refuses commits as soon as a higher one appears.
 pub async fn check_all_claims(vault: &Vault, ours: ListedClaim) -> Result<(), ControlError> {
     let members = vault.copies().map(|copies| copies.members()).unwrap_or_default();
     let checks = members.iter().filter(|member| !member.writes).map(|member| async move {
@@ -86,12 +78,9 @@ fn nowhere(operation: &'static str, name: &str, why: &str) -> Error {
     BackendError::Unavailable(operation, name.to_owned(), why.into()).into()
 }
 
-/// Puts the manifest of a new point.
+/// Writes the manifest of a new point. Fails with a retry if no store has all of its data.
 ///
-/// ◆ It goes only into stores that have all that the point needs. So each store alone can restore what it shows.
-///
-/// # Errors
-/// Those of the store; a retry if no store has everything.
+/// ◆ Only stores with all of the point's data get the manifest. So each store alone can restore every point that it lists.
 pub(crate) async fn put_manifest(vault: &Vault, name: &str, sealed: &Bytes) -> Result<()> {
     let Some(copies) = vault.copies() else {
         return put(vault.backend.as_ref(), name, sealed).await;
@@ -120,7 +109,6 @@ async fn put(backend: &dyn Backend, name: &str, sealed: &Bytes) -> Result<()> {
     }
 }
 
-/// Whether a store has an object.
 pub async fn is_there(backend: &dyn Backend, name: &str) -> Result<bool> {
     match backend.length(name).await {
         Ok(_) => Ok(true),
@@ -129,10 +117,9 @@ pub async fn is_there(backend: &dyn Backend, name: &str) -> Result<bool> {
     }
 }
 
-/// ◆ Looks in each store for the manifest of a point from which a new one is to inherit. A store that has none lacks something of the new point, too. So it does not get
-/// the new manifest either.
+/// Whether the backup may inherit from `parent`: at least one store to which it writes must have the parent's manifest.
 ///
-/// Answers whether the backup may inherit from the point: a store to which it writes has to have it.
+/// ◆ A store without that manifest also lacks data of the new point, so it does not get the new manifest either.
 pub async fn can_inherit(vault: &Vault, parent: &Manifest) -> bool {
     let Some(copies) = vault.copies().filter(|_| holds(Rule::Parent)) else {
         return true;
@@ -143,8 +130,7 @@ pub async fn can_inherit(vault: &Vault, parent: &Manifest) -> bool {
     copies.inherit(&there.map(|(number, _)| number).collect())
 }
 
-/// ◆ Looks in each store for the newest pack that it has by the log. Returns the stores that lack it: somebody has set them back, and nobody knows what else they
-/// lost.
+/// ◆ Returns the stores that lack the newest pack that the log records for them. They were rolled back, and may have lost anything else too.
 pub async fn set_back(copies: &Copies, newest: &[(u16, PackId)]) -> Vec<(u16, PackId)> {
     let looking = copies.each(|member| {
         let last = newest.iter().find(|(number, _)| *number == member.number);
@@ -162,7 +148,7 @@ pub async fn set_back(copies: &Copies, newest: &[(u16, PackId)]) -> Vec<(u16, Pa
     looked.filter_map(|(number, lacks)| Some((number, lacks?))).collect()
 }
 
-/// The vault in each of its other stores alone.
+/// One single-store view of the vault for each store except the main one.
 pub fn beside_main(vault: &Vault) -> Vec<Vault> {
     let Some(copies) = vault.copies() else {
         return Vec::new();

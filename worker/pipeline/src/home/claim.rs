@@ -1,9 +1,9 @@
-//! The claim under which this home writes to a vault, and the machine on which the home made it.
+//! The claim under which this home writes to a vault, and the host on which the home made it.
 //!
-//! A copied home would write under the claim of its original. The vault would stay whole, because object names contain random part
-//! ids and both skip used numbers. But neither home would see what the other hides or removes. So the home compares the machine's
-//! identity. On another machine a person has to run `vault take-over`, which draws a new cluster id and locks out the other home. A
-//! cloned virtual machine has the same identity. The home recognises it by session numbers in the vault that it never used itself.
+//! A copied home would write under its original's claim. The vault would stay intact, because object names contain random part ids
+//! and both skip used numbers. But neither home would see the other's deletions. So the home checks the host's identity.
+//! On another host the user must run `vault take-over`, which draws a new cluster id and fences the other home.
+//! A cloned VM has the same identity. The home detects it by session numbers in the vault that it never used itself.
 
 use std::path::{Path, PathBuf};
 
@@ -16,17 +16,16 @@ use super::{Home, now};
 use crate::control::ControlError;
 use crate::files;
 
-/// Where a home is.
+/// The host and path of a home.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// `/etc/machine-id`, or empty. In a container without it only the path counts, because the host's name changes with every start.
     pub machine: String,
-    /// The home's folder, symbolic links resolved.
+    /// The home's canonical path.
     pub folder: PathBuf,
 }
 
 impl Identity {
-    /// That of a home here.
     pub fn here(home: &Path) -> Result<Self, ControlError> {
         let folder = home
             .canonicalize()
@@ -44,13 +43,11 @@ impl Identity {
 /// The claim of this home on one vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HomeClaim {
-    /// The vault.
     pub vault: VaultId,
-    /// Number and cluster.
     pub listed: ListedClaim,
-    /// Where it was made.
+    /// Where the claim was made.
     pub identity: Identity,
-    /// When, RFC 3339.
+    /// RFC 3339.
     pub since: String,
 }
 
@@ -68,10 +65,7 @@ struct Stored {
 const VERSION: u32 = 1;
 
 impl HomeClaim {
-    /// Reads the claim; `None` when this home never claimed the vault.
-    ///
-    /// # Errors
-    /// [`ControlError::Damaged`] when the file is none of a claim on this vault; others by cause.
+    /// Returns `None` if this home never claimed the vault. Fails with [`ControlError::Damaged`] if the file is not a claim on this vault.
     pub fn load(path: &Path, vault: VaultId) -> Result<Option<Self>, ControlError> {
         let Some(text) = files::read(path)? else {
             return Ok(None);
@@ -99,7 +93,7 @@ impl HomeClaim {
         }))
     }
 
-    /// Stores it durably.
+    /// Writes the claim durably.
     pub fn store(&self, path: &Path) -> Result<(), ControlError> {
         let stored = Stored {
             version: VERSION,
@@ -138,11 +132,8 @@ pub fn kept_claim(home: &Home, vault: VaultId) -> Result<Option<ListedClaim>, Co
     Ok(claim.map(|claim| claim.listed))
 }
 
-/// Makes the node's claim this home's own, whatever claim it had: the home writes under it from here on. Before that it removes the index
-/// that the home made under its former claim, because nothing believes it any more.
-///
-/// # Errors
-/// [`ControlError::Busy`] while a process of this home writes; others by cause.
+/// Adopts the node's claim as this home's own. First removes the index of the former claim, which is no longer valid.
+/// Fails with [`ControlError::Busy`] while a process of this home writes.
 pub fn enter_claim(home: &Home, vault: VaultId, listed: ListedClaim) -> Result<(), ControlError> {
     let _lock = home.lock_writer(vault)?;
     // Keep this order. If it is interrupted in between, the next try starts again.

@@ -1,10 +1,9 @@
-//! Counts the sessions of a vault in a home. It saves each number before the session uses it.
+//! Allocates the session numbers of a vault in a home. Each number is saved before it is used.
 //!
-//! Object names do not depend on this number, because each process adds a random part id. So two sessions with the same
-//! number never write the same name. That can happen if a home was set back, lost the counter, or runs twice. The
-//! number only gives an order: for people, and for the catalogues of one cluster, of which the highest counts. So it
-//! must be above all numbers of our cluster in the vault. [`SessionCounter::raise`] makes sure of that whenever the
-//! home opens the vault to write. A missing or damaged counter therefore starts there, and nothing fails.
+//! A number can repeat if a home was rolled back, lost the counter, or runs twice. Object names still differ, by their random part id.
+//! The number only gives an order: for display, and for a cluster's catalogues, of which the highest is current.
+//! So it must exceed all numbers of our cluster in the vault. [`SessionCounter::raise`] ensures that whenever the home opens the vault to write.
+//! A missing or damaged counter therefore restarts there, and nothing fails.
 
 use std::path::{Path, PathBuf};
 
@@ -13,14 +12,14 @@ use tresor_vocabulary::ids::{SessionId, hex};
 use crate::control::ControlError;
 use crate::files;
 
-/// Numbers above this are nobody's: a forged name in a store must not use up all that there are.
+/// Higher numbers are ignored, so that a forged object name cannot exhaust the counter.
 const SEEN_MAX: u64 = 1 << 62;
 
-/// The counter, to be used under the vault's lock only.
+/// Use it only under the vault's lock.
 #[derive(Debug)]
 pub struct SessionCounter {
     path: PathBuf,
-    /// The last number used up, 0 for none.
+    /// The last allocated number, or 0.
     last: u64,
 }
 
@@ -42,17 +41,14 @@ impl SessionCounter {
         })
     }
 
-    /// Says that this number was used.
+    /// Records that this number is in use.
     pub fn raise(&mut self, seen: u64) {
         if seen <= SEEN_MAX {
             self.last = self.last.max(seen);
         }
     }
 
-    /// Uses up the next number: when this returns, no later opening of this home gives it again.
-    ///
-    /// # Errors
-    /// When the file cannot be written; the number is then not given.
+    /// Durably allocates the next number. If the file cannot be written, no number is allocated.
     pub fn use_up(&mut self) -> Result<SessionId, ControlError> {
         let next = self
             .last
@@ -70,7 +66,7 @@ fn parse(text: &str) -> Option<u64> {
     (sum == check(number)).then_some(number)
 }
 
-/// A digit lost or flipped must not look like a number; this guards against accidents only.
+/// A checksum against lost or flipped digits. It guards only against accidents.
 fn check(number: u64) -> String {
     let mixed = number
         .wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -128,7 +124,7 @@ mod tests {
         counter.use_up().unwrap();
         counter.use_up().unwrap();
         counter.raise(1);
-        // No honest counter gets there.
+        // Normal use never reaches this value.
         counter.raise(u64::MAX);
         assert_eq!(counter.last, 2);
     }

@@ -1,4 +1,4 @@
-//! `vaults/<name>.toml`: the id and place of a vault, by its name. Contains no secrets.
+//! `vaults/<name>.toml`: maps a vault's name to its id and stores. Contains no secrets.
 
 use std::path::{Path, PathBuf};
 
@@ -12,18 +12,15 @@ use crate::files;
 
 const VERSION: u32 = 1;
 
-/// A vault as a home knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VaultEntry {
-    /// Its name in this home.
     pub name: String,
-    /// Its id.
     pub id: VaultId,
-    /// Its store's URL. Of a folder in the home it is written relative to the home, so that the home can be moved.
+    /// The store's URL. A directory inside the home is saved as a relative path, so that the home can be moved.
     pub url: String,
-    /// Its other stores, if it has several. The next one is read if the first is away.
+    /// The other stores, in the order in which reads fall back to them.
     pub others: Vec<String>,
-    /// When it was entered here, RFC 3339.
+    /// RFC 3339.
     pub added_at: String,
 }
 
@@ -32,17 +29,14 @@ pub struct VaultEntry {
 struct Stored {
     version: u32,
     id: String,
-    /// An URL, or a folder relative to the home.
+    /// A URL, or a directory relative to the home.
     store: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     others: Vec<String>,
     added_at: String,
 }
 
-/// The URL of a folder.
-///
-/// # Errors
-/// [`ControlError::Damaged`] for a folder that has none, which no absolute path is.
+/// The URL of a directory. Fails with [`ControlError::Damaged`] unless the path is absolute.
 pub fn folder_url(folder: &Path) -> Result<String, ControlError> {
     let url = Url::from_directory_path(folder).map_err(|()| files::damaged(folder, "not an absolute path"))?;
     Ok(url.as_str().trim_end_matches('/').to_owned())
@@ -52,7 +46,7 @@ pub(super) fn path(home: &Path, name: &str) -> PathBuf {
     home.join("vaults").join(format!("{name}.toml"))
 }
 
-/// All entries, by name. Files of other names than a vault may have are not ours.
+/// All entries, sorted by name. Ignores files whose names are not valid vault names.
 pub(super) fn list(home: &Path) -> Result<Vec<VaultEntry>, ControlError> {
     let folder = home.join("vaults");
     let files = std::fs::read_dir(&folder).map_err(|e| files::trouble("could not list", &folder, e))?;
@@ -74,7 +68,6 @@ pub(super) fn list(home: &Path) -> Result<Vec<VaultEntry>, ControlError> {
     Ok(entries)
 }
 
-/// One entry; `None` when there is none of that name.
 pub(super) fn load(home: &Path, name: &str) -> Result<Option<VaultEntry>, ControlError> {
     let path = path(home, name);
     let Some(text) = files::read(&path)? else {
@@ -101,7 +94,7 @@ pub(super) fn load(home: &Path, name: &str) -> Result<Option<VaultEntry>, Contro
     }))
 }
 
-/// Writes an entry durably, over another of that name.
+/// Durably writes or replaces an entry.
 pub(super) fn store(home: &Path, entry: &VaultEntry) -> Result<(), ControlError> {
     let below = format!("{}/", folder_url(home)?);
     let path = path(home, &entry.name);

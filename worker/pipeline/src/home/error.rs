@@ -8,62 +8,45 @@ use tresor_vocabulary::failure::Kind;
 use crate::control::ControlError;
 use crate::index::OpenError;
 
-/// Why a home or a vault of it cannot be used as asked.
 #[derive(Debug, thiserror::Error)]
 pub enum HomeError {
-    /// The home's files, its locks, and who may write.
     #[error(transparent)]
     Control(#[from] ControlError),
-    /// A vault may not be written from here.
     #[error("could not open vault {vault} for writing")]
     NotWritable {
-        /// Its name.
         vault: String,
-        /// Why.
         source: Box<ControlError>,
     },
-    /// This home has no claim on the vault: it only knows where it is.
+    /// This home knows the vault but has no claim on it.
     #[error("{holder} writes to vault {vault}, so this home cannot")]
     NotClaimed {
-        /// Its name.
         vault: String,
-        /// Who writes it, as far as that is known.
+        /// The current writer, as far as known.
         holder: String,
     },
-    /// The store, the keys, or what is in the vault.
     #[error(transparent)]
     Storage(#[from] tresor_storage::Error),
-    /// No vault has the name.
     #[error("there is no vault {name} in home {home}")]
     NoVault {
-        /// As asked for.
         name: String,
-        /// The home.
         home: String,
-        /// The names that there are.
+        /// The names of the existing vaults.
         known: Vec<String>,
     },
-    /// A vault has the name.
     #[error("vault {0} exists already")]
     NameTaken(String),
-    /// The vault at the place is another.
     #[error("{url} contains vault {found}, but {name} is vault {expected}")]
     OtherVault {
-        /// The name in this home.
         name: String,
-        /// The store.
         url: String,
-        /// The vault of that name.
         expected: String,
-        /// The vault that is there.
         found: String,
     },
-    /// Nothing opens the vault, and nobody can be asked.
+    /// No key opens the vault, and no passphrase prompt is possible.
     #[error("no key for vault {vault}: {}", looked_for(path.as_deref()))]
     NoKey {
-        /// Its name.
         vault: String,
-        /// Where the platform's key would be; none where no home is used.
+        /// The expected path of the platform key, or `None` if no home is used.
         path: Option<String>,
     },
 }
@@ -76,7 +59,6 @@ fn looked_for(path: Option<&str>) -> String {
 }
 
 impl HomeError {
-    /// What helps.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Control(e) => e.kind(),
@@ -90,7 +72,7 @@ impl HomeError {
         }
     }
 
-    /// What to do about it, where one thing can be named.
+    /// Advice for the user, if there is one clear remedy.
     pub fn hint(&self) -> Option<String> {
         match self {
             Self::NotWritable { vault, source } if matches!(**source, ControlError::Copied { .. }) => Some(format!(

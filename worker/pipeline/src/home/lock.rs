@@ -1,7 +1,7 @@
-//! Says which process may write: a lock of the kernel, and the holder's name in the locked file.
+//! The writer lock: an `flock` on a file that names its holder.
 //!
-//! The kernel releases the lock when its holder ends, in whatever way. So the text counts only while the lock is held, and
-//! the file of a killed process stops nobody. Nobody ever removes the file, because others may be waiting for its lock.
+//! The kernel releases the lock however its holder exits. So the text is valid only while the lock is held, and a stale file blocks nobody.
+//! The file is never removed, because other processes may be waiting for its lock.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek as _, Write as _};
@@ -15,26 +15,21 @@ use serde::{Deserialize, Serialize};
 use crate::control::ControlError;
 use crate::files::{read, trouble};
 
-/// How long to wait between two tries.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a new holder may take between locking the file and writing its name.
 const INTRODUCTION: Duration = Duration::from_millis(400);
 
-/// Who holds a lock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// Its process.
     pub pid: u32,
-    /// What it runs: the program's verb, without arguments.
+    /// The subcommand, without arguments.
     pub command: String,
-    /// Its host.
     pub host: String,
-    /// Since when, RFC 3339.
+    /// RFC 3339.
     pub since: String,
 }
 
 impl Holder {
-    /// This process.
     pub fn this(command: &str) -> Self {
         Self {
             pid: std::process::id(),
@@ -73,10 +68,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Takes the lock at `path`, waiting for at most `patience`.
-    ///
-    /// # Errors
-    /// [`ControlError::Busy`] with the holder; others by cause.
+    /// Takes the lock at `path`. After `patience` it fails with [`ControlError::Busy`], which names the holder.
     pub fn take(path: &Path, holder: &Holder, patience: Duration) -> Result<Self, ControlError> {
         let mut file = OpenOptions::new()
             .read(true)
@@ -127,7 +119,6 @@ impl Lock {
         })
     }
 
-    /// Its file.
     pub fn path(&self) -> &Path {
         &self.path
     }

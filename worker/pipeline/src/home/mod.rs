@@ -1,4 +1,4 @@
-//! The home of an embedded node: a folder that knows its vaults and has their keys. The node makes and claims vaults, and writes to them.
+//! The home of an embedded node: a directory with its vaults' locations and keys. The node creates, claims and writes the vaults.
 //!
 //! ```text
 //! lock                         held while vaults are added and removed
@@ -9,9 +9,9 @@
 //! writers/<vault id>/session   the last session number used up
 //! writers/<vault id>/claim     the claim on the vault, and on which machine it was made
 //! ```
-//! Only the stores and the keys matter, because everything else can be made again from them. A home makes sure of three things:
-//! 1. Only one process writes to a vault at a time ([`lock`]). Others are refused, and read its name. Reading needs no lock.
-//! 2. A home writes only under its own claim, which it made in its present place ([`claim`]). Its node uses the same claim.
+//! Only the stores and the keys matter, because everything else can be rebuilt from them. A home guarantees:
+//! 1. Only one process writes to a vault at a time ([`lock`]). Others are refused and told who holds it. Reading needs no lock.
+//! 2. A home writes only under its own claim, made on its current host and path ([`claim`]). Its node uses the same claim.
 //! 3. A lost, copied or old home costs time, but never data ([`counter`]).
 //!
 //! Read `open` (opens vaults), then `points` (lists their contents).
@@ -51,12 +51,11 @@ pub use points::{DamagedObject, KnownPoint, Points, load_points};
 pub use stores::{StoreConfigs, Stores};
 pub use unlock::{HomeKeys, UnlockSource, set_aside_key, settle_key};
 
-/// The vault that is made at first use.
+/// The vault that is created on first use.
 pub const MAIN: &str = "main";
-/// How long to wait for another process that adds a vault: making one settles for two seconds on some stores.
+/// How long to wait for another process that adds a vault. On some stores, creating one includes a wait of two seconds.
 const ADDING_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A home.
 #[derive(Debug, Clone)]
 pub struct Home {
     root: PathBuf,
@@ -64,7 +63,7 @@ pub struct Home {
 }
 
 impl Home {
-    /// Opens the home at `root`, and makes what is missing. `command` is the running verb, for others who find a vault in use.
+    /// Opens the home at `root`, and creates missing directories. `command` is shown to other processes that find a vault locked.
     pub fn open(root: &Path, command: &str) -> Result<Self, HomeError> {
         files::make_folder(root)?;
         let root = root
@@ -87,23 +86,17 @@ impl Home {
         })
     }
 
-    /// Its folder, symbolic links resolved.
+    /// The canonical path.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The vaults that it knows, by name.
-    ///
-    /// # Errors
-    /// [`ControlError::Damaged`] for an entry that cannot be read; others by cause.
+    /// All vaults, sorted by name. Fails with [`ControlError::Damaged`] for an unreadable entry.
     pub fn vaults(&self) -> Result<Vec<VaultEntry>, HomeError> {
         Ok(entry::list(&self.root)?)
     }
 
-    /// The vault of that name.
-    ///
-    /// # Errors
-    /// [`HomeError::NoVault`] with the names that there are; [`tresor_storage::vault::VaultError::Name`] for what no vault can be named.
+    /// Looks up a vault. Fails with [`HomeError::NoVault`] for an unknown name, and with `VaultError::Name` for an invalid one.
     pub fn vault(&self, name: &str) -> Result<VaultEntry, HomeError> {
         check_vault_name(name)?;
         if let Some(entry) = entry::load(&self.root, name)? {
@@ -121,7 +114,7 @@ impl Home {
         })
     }
 
-    /// The vault that is meant when none is named: `main`, else the only one there is.
+    /// The vault to use when none is named: `main`, or else the only one.
     pub fn default_vault(&self) -> Result<Option<VaultEntry>, HomeError> {
         let mut vaults = self.vaults()?;
         let main = vaults.iter().position(|entry| entry.name == MAIN);
@@ -132,10 +125,7 @@ impl Home {
         })
     }
 
-    /// Enters a vault under a name that is free. The caller holds the lock of [`Self::lock_vaults`].
-    ///
-    /// # Errors
-    /// [`HomeError::NameTaken`]; others by cause.
+    /// Adds a vault, or fails with [`HomeError::NameTaken`]. The caller holds the lock of [`Self::lock_vaults`].
     pub fn add_vault(&self, _lock: &Lock, entry: &VaultEntry) -> Result<(), HomeError> {
         check_vault_name(&entry.name)?;
         match entry::load(&self.root, &entry.name)? {
@@ -144,10 +134,7 @@ impl Home {
         }
     }
 
-    /// Notes where a vault lies now, if the home has it still.
-    ///
-    /// # Errors
-    /// [`ControlError::Busy`] while somebody adds or removes a vault; others by cause.
+    /// Updates a vault's stores, if the home still has it. Fails with [`ControlError::Busy`] while a vault is being added or removed.
     pub fn note_stores(&self, entry: &VaultEntry) -> Result<(), HomeError> {
         let _lock = self.lock_vaults(Duration::ZERO)?;
         match entry::load(&self.root, &entry.name)?.filter(|known| known.id == entry.id) {
@@ -156,10 +143,7 @@ impl Home {
         }
     }
 
-    /// Forgets a vault: its name, its index, and this home's claim. The vault's store and its key stay as they are.
-    ///
-    /// # Errors
-    /// [`HomeError::NoVault`]; [`ControlError::Busy`] while it is being written; others by cause.
+    /// Removes a vault's name, index and claim, and keeps its store and key. Fails with [`ControlError::Busy`] while it is being written.
     pub fn forget_vault(&self, name: &str) -> Result<VaultEntry, HomeError> {
         let _lock = self.lock_vaults(ADDING_PATIENCE)?;
         let entry = self.vault(name)?;
@@ -173,27 +157,25 @@ impl Home {
         Ok(entry)
     }
 
-    /// Where the platform's key of a vault is.
+    /// The path of a vault's platform key.
     pub fn key_path(&self, vault: VaultId) -> PathBuf {
         self.root.join("keys").join(vault.to_string())
     }
 
-    /// Where a new platform's key of a vault is until the vault trusts it.
+    /// The path of a new platform key, until the vault trusts it.
     pub fn new_key_path(&self, vault: VaultId) -> PathBuf {
         self.key_path(vault).with_extension("new")
     }
 
-    /// Whether there is one.
     pub fn has_key(&self, vault: VaultId) -> bool {
         self.key_path(vault).exists()
     }
 
-    /// Where the store of a vault in this home is.
     pub fn store_folder(&self, name: &str) -> PathBuf {
         self.root.join("stores").join(name)
     }
 
-    /// Removes the index that the home had of a vault before its node had one.
+    /// Removes the legacy index from before the node kept its own.
     pub(crate) fn remove_index(&self, vault: VaultId) -> Result<(), ControlError> {
         let index = self.root.join("index").join(vault.to_string());
         match std::fs::remove_dir_all(&index) {
@@ -202,7 +184,7 @@ impl Home {
         }
     }
 
-    /// The folder of what only the writer of a vault touches, made if need be.
+    /// The directory for the files of a vault's writer, created if missing.
     pub(crate) fn writer_folder(&self, vault: VaultId) -> Result<PathBuf, ControlError> {
         let folder = self.root.join("writers").join(vault.to_string());
         files::make_folder(&folder)?;
@@ -218,24 +200,17 @@ impl Home {
         )
     }
 
-    /// Makes sure that no process of this home writes to a vault now.
-    ///
-    /// # Errors
-    /// [`ControlError::Busy`] with the one that does; others by cause.
+    /// Fails with [`ControlError::Busy`] if a process of this home is writing to the vault.
     pub fn check_idle(&self, vault: VaultId) -> Result<(), ControlError> {
         self.lock_writer(vault).map(drop)
     }
 
-    /// Locks the list of vaults, for who adds or removes one.
-    ///
-    /// # Errors
-    /// [`ControlError::Busy`] with the process that does so, if it takes longer than `patience`; others by cause.
+    /// Locks the list of vaults, to add or remove one. Fails with [`ControlError::Busy`] after `patience`.
     pub fn lock_vaults(&self, patience: Duration) -> Result<Lock, ControlError> {
         Lock::take(&self.root.join("lock"), &Holder::this(&self.command), patience)
     }
 }
 
-/// This host's name.
 pub fn host_name() -> String {
     rustix::system::uname()
         .nodename()
@@ -246,5 +221,5 @@ pub fn host_name() -> String {
         .collect()
 }
 
-/// The program and its version, as it signs what it makes.
+/// The program name and version, as recorded in the objects that it writes.
 pub const PROGRAM: &str = concat!("tresor ", env!("CARGO_PKG_VERSION"));

@@ -32,40 +32,38 @@ use crate::control::{ControlError, fenced};
 use crate::index::{self, IndexState};
 use crate::objects::Objects;
 
-/// Which vault is meant.
+/// Selects a vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place<'a> {
-    /// By its name in the home. All stores are read that the home knows.
+    /// By its name in the home, using all of its stores.
     Named(&'a str),
-    /// By its name in the home, and only in one store: the first one that opens it.
+    /// By its name in the home, using only the first store that opens.
     Alone(&'a str),
-    /// By its store: the way in when nothing is left but the store and a key.
+    /// By its store's URL, for recovery when only the store and a key are left.
     Url(&'a str),
 }
 
 /// A vault open for reading.
 pub struct OpenVault {
-    /// Its name in the home; its id where it has none.
+    /// The name in the home, or the id if it has none.
     pub name: String,
     /// Its store, or the first one of several.
     pub url: String,
-    /// What it is.
     pub header: Header,
     /// The BLAKE3 of `vault.pb`.
     pub header_hash: ObjectHash,
-    /// Its keys, and which slot gave them.
+    /// The keys, and the key slot that gave them.
     pub keys: Opened,
-    /// What opened them.
+    /// The secret that opened the keys.
     pub unlock: Unlock,
-    /// The vault.
     pub vault: Arc<Vault>,
-    /// Reads its chunks, by hints alone.
+    /// Reads chunks by their hints, without an index.
     pub reader: Arc<VaultReader>,
     counters: Vec<Arc<Counters>>,
 }
 
 impl OpenVault {
-    /// What its stores were asked so far.
+    /// The requests to its stores so far.
     pub fn requests(&self) -> Requests {
         let mut requests = Requests::default();
         for counters in &self.counters {
@@ -86,13 +84,11 @@ impl std::fmt::Debug for OpenVault {
     }
 }
 
-/// A vault that this home may change and nobody else of it meanwhile, until this is dropped.
+/// A vault open for changes. It holds the home's writer lock until it is dropped.
 pub struct HeldVault {
-    /// As for reading.
     pub open: OpenVault,
-    /// What the vault held at opening.
+    /// The vault's contents when it was opened.
     pub points: Points,
-    /// Our claim.
     pub claim: ListedClaim,
     counter: Arc<Mutex<SessionCounter>>,
     _lock: Lock,
@@ -108,20 +104,17 @@ impl std::fmt::Debug for HeldVault {
 }
 
 impl HeldVault {
-    /// Checks that our claim still ranks first.
-    ///
-    /// # Errors
-    /// [`ControlError::Fenced`] with the new holder; those of the store.
+    /// Checks that our claim still ranks first, or fails with [`ControlError::Fenced`].
     pub async fn check_claim(&self) -> Result<(), ControlError> {
         let vault = &self.open.vault;
         let standing = check_standing(vault.backend.as_ref(), vault.id, self.claim).await;
         standing.map_err(fenced)
     }
 
-    /// The signature of a key revision, with a session number used up for it.
+    /// The stamp for a key revision. Allocates a session number for it.
     pub async fn key_stamp(&self) -> Result<keys::Stamp, ControlError> {
         let counter = Arc::clone(&self.counter);
-        // No code panics half way while it holds this lock.
+        // No code panics while it holds this lock.
         let session = blocking(move || lock(&counter).use_up()).await?;
         let writer = Writer {
             cluster: self.claim.cluster,
@@ -136,21 +129,16 @@ impl HeldVault {
     }
 }
 
-/// What became of an index that was made anew.
 #[derive(Debug)]
 pub struct RebuiltIndex {
-    /// Its entries.
     pub entries: u64,
-    /// What was read for it.
     pub report: Report,
-    /// What the vault held meanwhile.
+    /// The vault's contents at the time of the rebuild.
     pub points: Points,
 }
 
-/// Opens a vault for reading. Takes no lock and no claim, and changes nothing. What the first of several stores lacks, or has damaged, is read from the others.
-///
-/// # Errors
-/// By cause; [`HomeError::OtherVault`] when the store holds another vault than the name means.
+/// Opens a vault for reading, without a lock, a claim or any write. Objects that are missing or damaged in one store come from the others.
+/// Fails with [`HomeError::OtherVault`] if the store holds a different vault.
 pub async fn open_for_reading(
     home: Option<&Home>,
     place: Place<'_>,
@@ -187,7 +175,7 @@ pub async fn open_for_reading(
                     error = chain(&error),
                     "could not open the vault there; reading another one of its stores"
                 );
-                // The first error says more than that of a store which nobody reads else.
+                // Keep the first store's error, which is more useful than that of a fallback.
                 let another = open_store(home, entry, (stores, &other), source).await;
                 opened = another.map_err(|_| error);
             }
@@ -206,7 +194,7 @@ async fn open_store(
     open_at(home, entry, stores.open(url, false)?, source).await
 }
 
-/// Opens the vault in all of its stores at once. A store that is away delays that by some seconds at most.
+/// Opens the vault in all of its stores at once. An unreachable store adds at most a few seconds.
 async fn open_all(
     home: Option<&Home>,
     entry: Option<&VaultEntry>,
@@ -225,7 +213,7 @@ async fn open_all(
     open_in(home, entry, (objects, url, counters), source).await
 }
 
-/// Opens the vault in a store. `entry` is what the home knows of it, if it was asked for by its name.
+/// Opens the vault in one store. `entry` is set if the vault was selected by name.
 pub(super) async fn open_at(
     home: Option<&Home>,
     entry: Option<&VaultEntry>,
@@ -256,7 +244,7 @@ async fn open_in(
             Some(copies) => copies.nearest(names::HEADER, 0, |member| read(member.backend)).await,
         }
     };
-    // The store may be far away, so it is asked for both at once. Where no vault is, the header's error says so.
+    // Read both concurrently, because latency may be high. If there is no vault, the header's error is reported.
     let (header, revisions) = join(header, read_revisions(backend.as_ref())).await;
     let (header, header_hash) = header?;
     check_vault(entry, &header, &url)?;
@@ -302,7 +290,7 @@ fn check_vault(entry: Option<&VaultEntry>, header: &Header, url: &str) -> Result
     }
 }
 
-/// The vault's name in a home, or its id. This is only for messages, so an unreadable entry stops nobody.
+/// The vault's name in a home, or its id. This is only for messages, so unreadable entries are ignored.
 fn name_of(home: &Home, vault: VaultId) -> String {
     let entries = home.vaults().unwrap_or_default();
     entries
@@ -311,8 +299,7 @@ fn name_of(home: &Home, vault: VaultId) -> String {
         .map_or_else(|| vault.to_string(), |entry| entry.name)
 }
 
-/// Makes a vault's index again in the folder `indexes`. It belongs to a worker that uses this home's claim and does not
-/// run now. `progress` is called meanwhile.
+/// Rebuilds a vault's index in the directory `indexes`. It belongs to a stopped worker that uses this home's claim.
 pub async fn rebuild_index(
     home: &Home,
     name: &str,
@@ -331,7 +318,7 @@ pub async fn rebuild_index(
     let stamp = index::stamp(vault.id, claim);
     let path = indexes.join(vault.id.to_string());
     let why = Some(String::from("as asked"));
-    // No session asks this index before a job has opened it again, with the number of its list.
+    // No session queries this index before a job has reopened it with the list's real number.
     let list = points.list.clone().map(|list| Arc::new(ByList { number: 0, list }));
     let opening = index::open(&path, stamp, &vault, (&points.known_damage, list), why, progress);
     let (index, state) = Box::pin(opening).await?;
@@ -347,10 +334,7 @@ pub async fn rebuild_index(
     })
 }
 
-/// Checks that this home may write to a vault: that its claim ranks first, and was made where the home is.
-///
-/// # Errors
-/// [`HomeError::NotWritable`], [`HomeError::NotClaimed`]; those of the store.
+/// Checks that this home may write to a vault: its claim ranks first, and was made on this host and path.
 pub async fn check_writable(home: &Home, name: &str, stores: &dyn Stores) -> Result<(), HomeError> {
     let entry = home.vault(name)?;
     let (store, claim) = claimed_store(home, &entry, stores).await?;
@@ -391,11 +375,8 @@ async fn claimed_store(
     })
 }
 
-/// Opens a vault to change it: alone in its home, under the home's claim.
-///
-/// # Errors
-/// [`ControlError::Busy`] with the process that writes; [`HomeError::NotWritable`] and [`HomeError::NotClaimed`] where another home may write;
-/// others by cause.
+/// Opens a vault for changes, under the home's writer lock and claim. Fails with [`ControlError::Busy`] if another process writes,
+/// and with [`HomeError::NotWritable`] or [`HomeError::NotClaimed`] if another home holds the vault.
 pub async fn open_for_change(
     home: &Home,
     entry: &VaultEntry,
@@ -408,7 +389,7 @@ pub async fn open_for_change(
     };
     let (store, claim) = claimed_store(home, entry, stores).await?;
     let open = open_at(Some(home), Some(entry), store, source).await?;
-    // If the key only allows reading, fail now.
+    // Fail early on a read-only key.
     open.vault.cutter()?;
 
     let mut counter = SessionCounter::open(&home.writer_folder(entry.id)?.join("session"))?;

@@ -23,27 +23,25 @@ use crate::damage::of_catalogue;
 
 /// Manifests read at once: they are small, and the store bounds what is in flight.
 const READS: usize = 24;
-/// Damaged objects that are kept with their errors; of more only the number is.
+/// Most damaged objects that are kept with their errors. Further ones are only counted.
 const DAMAGED_MAX: usize = 1000;
 
-/// A point that has a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownPoint {
-    /// What its manifest says.
     pub manifest: Manifest,
-    /// When it was removed, RFC 3339, if it was: restorable until it is swept.
+    /// The time of the soft delete, RFC 3339. The point is restorable until garbage collection deletes it.
     pub removed_at: Option<String>,
-    /// Why it is held, if it is: nobody removes it then.
+    /// The reason of a legal hold, which prevents removal.
     pub held: Option<String>,
 }
 
 impl KnownPoint {
-    /// When it was made; one whose time cannot be read is older than all others.
+    /// The point's time. An unparsable time sorts as the oldest.
     pub fn time(&self) -> Timestamp {
         self.manifest.time.parse().unwrap_or(Timestamp::MIN)
     }
 
-    /// Times are of whole seconds: of points of one second the later session's is the newer.
+    /// The sort key. Times have whole seconds, so the session number breaks ties.
     fn age(&self, time: Timestamp) -> (Timestamp, SessionId, PointId) {
         (time, self.manifest.writer.session, self.manifest.point)
     }
@@ -55,8 +53,8 @@ impl KnownPoint {
     }
 }
 
-/// Puts points in order, the newest first. One that is later than now was made by a clock that was ahead: it comes right after the next one of its writer, so
-/// that the newest point is the one that was made last.
+/// Sorts points, newest first. A point dated in the future came from a fast clock, so it sorts just before its writer's next point in time.
+/// That keeps the last point made on top.
 pub(super) fn sort(points: &mut [KnownPoint], now: Timestamp) {
     let ahead = points.iter().filter(|point| point.time() > now).map(|point| {
         let next = points.iter().filter(|other| point.is_before(other));
@@ -70,29 +68,25 @@ pub(super) fn sort(points: &mut [KnownPoint], now: Timestamp) {
     });
 }
 
-/// An object that cannot be read, and why.
 #[derive(Debug)]
 pub struct DamagedObject {
-    /// Its name.
     pub name: String,
-    /// What is wrong.
     pub error: Error,
 }
 
-/// What a vault holds.
+/// The contents of a vault.
 #[derive(Debug, Default)]
 pub struct Points {
-    /// The points, newest first; removed ones are marked.
+    /// Newest first, including soft-deleted points.
     pub points: Vec<KnownPoint>,
-    /// What cannot be read: manifests and newer catalogues. The first 1000.
+    /// The first 1000 unreadable manifests and newer catalogues.
     pub damaged: Vec<DamagedObject>,
-    /// How many cannot be read.
     pub damaged_total: usize,
     /// The highest session of each cluster that a manifest or a readable catalogue names.
     pub sessions: HashMap<ClusterId, u64>,
-    /// What a cluster's coordinators said of the vault in the catalogue; empty where it is a home's. Only they read it.
+    /// The coordinators' state from the catalogue, which only they read. Empty if a home wrote the catalogue.
     pub cluster_state: Bytes,
-    /// Where the catalogue says that verifies have found damage.
+    /// Verify results from the catalogue.
     pub known_damage: Arc<Damage>,
     /// The list of packs that the catalogue names.
     pub list: Option<Arc<List>>,
@@ -113,16 +107,13 @@ impl Points {
         *highest = number.max(*highest);
     }
 
-    /// Those that were not removed.
+    /// The points that are not soft-deleted.
     pub fn visible(&self) -> impl Iterator<Item = &KnownPoint> {
         self.points.iter().filter(|point| point.removed_at.is_none())
     }
 }
 
-/// Reads all manifests and the catalogue. A damaged object is told and hides no other.
-///
-/// # Errors
-/// Those of the store; objects of a newer program.
+/// Reads all manifests and the catalogue. Damaged objects are reported and hide no others. Objects of a newer version are an error.
 pub async fn load_points(vault: &Vault) -> Result<Points> {
     let mut found = Points::default();
     let mut manifests = Vec::new();
@@ -159,7 +150,7 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
     if let Some(id) = id {
         match read_state(vault, id, &catalogue).await {
             Ok(state) => found.cluster_state = state.into(),
-            // The hidden points are known in spite of that.
+            // The soft-deleted points are still known.
             Err(error) if is_damage(&error) => found.note_damage(id.object_name(), error),
             Err(error) => return Err(error),
         }
@@ -176,7 +167,7 @@ pub async fn load_points(vault: &Vault) -> Result<Points> {
     }
     for manifest in points {
         found.note_session(manifest.writer.cluster, manifest.writer.session.0);
-        // ◆ It was given up, or came too late. Its data may be gone, and its manifest goes soon.
+        // ◆ The point was abandoned, or came too late. Its data may be deleted, and its manifest soon will be.
         let is_left = |list: &Arc<List>| !list.counts(manifest.point, manifest.writer);
         if found.list.as_ref().is_some_and(is_left) {
             continue;
@@ -212,7 +203,7 @@ mod tests {
     use tresor_vocabulary::consistency::Consistency;
     use tresor_vocabulary::ids::{ItemId, VaultId};
 
-    /// The sessions of points that were made at these times, in the order in which a person sees them on 23 November 2026.
+    /// The sessions of points with these times, in display order on 23 November 2026.
     fn sorted(made: &[(u64, &str)]) -> Vec<u64> {
         let point = |&(session, time): &(u64, &str)| KnownPoint {
             manifest: Manifest {

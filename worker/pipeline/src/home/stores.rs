@@ -2,13 +2,13 @@
 
 use tresor_storage::backend::{BackendError, OpenStore, StoreConfig, open};
 
-/// Opens stores. Commands do it as their configuration says.
+/// Opens stores. Commands implement it with their configuration.
 pub trait Stores: Send + Sync {
-    /// Opens the store at `url`; with `create`, a local folder is made if need be.
+    /// Opens the store at `url`. With `create`, a missing local directory is created.
     fn open(&self, url: &str, create: bool) -> Result<OpenStore, BackendError>;
 }
 
-/// Reaches every store in the same way.
+/// Uses one configuration for every store.
 #[derive(Debug, Clone, Default)]
 pub struct StoreConfigs(StoreConfig);
 

@@ -16,14 +16,14 @@ use crate::blocking::blocking;
 use crate::control::ControlError;
 use crate::error::cause;
 
-/// Where secrets come from besides the home.
+/// A source of secrets other than the home.
 pub trait UnlockSource: Send + Sync {
-    /// What the caller named on the command line or in the environment: a key file, a recovery kit, a passphrase file. Then nothing else is tried; nothing
-    /// when nothing was named. A file that can be read in several ways is several secrets: they are tried in this order.
+    /// The key file, recovery kit or passphrase file named on the command line or in the environment. If there is one, nothing else is tried.
+    /// A file that can be parsed in several ways yields several secrets, which are tried in order.
     fn explicit(&self, vault: VaultId) -> Result<Vec<Unlock>, KeyError>;
 
-    /// Asks a person for the passphrase of the vault with this name, which has a slot for one. None if nobody can be
-    /// asked. This may wait for as long as people need. Of several forms, the first one that opens the vault counts.
+    /// Prompts for the passphrase of a vault that has a passphrase slot. May block indefinitely, and returns nothing if no prompt is possible.
+    /// Several forms of the passphrase are tried in order.
     fn passphrase(&self, vault: &str) -> Result<Vec<Zeroizing<String>>, KeyError>;
 
     /// Where the secrets come from, for errors: `the passphrase in FILE`. None if they come from no file.
@@ -32,7 +32,7 @@ pub trait UnlockSource: Send + Sync {
     }
 }
 
-/// Nothing but the keys in the home.
+/// Uses only the keys in the home.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HomeKeys;
 
@@ -46,10 +46,8 @@ impl UnlockSource for HomeKeys {
     }
 }
 
-/// Opens the keys of a vault by what was named, else by the home's key file, else by the passphrase.
-///
-/// If a key file of the home is damaged or no longer opens the vault, that is an error. Asking for a passphrase instead
-/// would hide it.
+/// Opens a vault's keys with the explicit secret, else the home's key file, else the passphrase.
+/// A damaged or outdated key file is an error, because a passphrase prompt would hide the problem.
 pub(super) async fn unlock(
     home: Option<&Home>,
     (backend, mut revisions): (&dyn Backend, Revisions),
@@ -59,12 +57,12 @@ pub(super) async fn unlock(
 ) -> Result<(Opened, Unlock), HomeError> {
     let (found, key_file) = find(home, &revisions, (vault, name), source).await?;
     if found.iter().any(|unlock| matches!(unlock, Unlock::Passphrase(_))) {
-        // People take their time to type one. Perhaps somebody has changed the keys meanwhile.
+        // The keys may have changed while the user typed the passphrase.
         revisions = read_revisions(backend).await?;
     }
     let opened = open_first(&revisions, vault, header_hash, found).await;
     let (keys, unlock) = opened.map_err(|error| match error {
-        // Whoever reads this looks for the file.
+        // Name the file that held the wrong secret.
         HomeError::Storage(Error::While(_, cause)) if matches!(*cause, Error::Key(KeyError::Wrong(..))) => {
             let origin = key_file.or_else(|| source.origin());
             HomeError::Storage(origin.map_or(*cause, |origin| KeyError::Wrong(origin, vault.to_string()).into()))
@@ -80,11 +78,8 @@ pub(super) async fn unlock(
     Ok((keys, unlock))
 }
 
-/// Puts a new key file of the home into its place if the vault trusts it. A command that was interrupted left it beside the
-/// old file, which may open nothing any more.
-///
-/// # Errors
-/// By cause. Until the next try both files stay where they are.
+/// Installs a new key file that an interrupted command left behind, if the vault trusts it. The old file may no longer open the vault.
+/// On error both files stay until the next try.
 pub async fn settle_key(home: &Home, entry: &VaultEntry, stores: &dyn Stores) -> Result<(), HomeError> {
     let (id, new) = (entry.id, home.new_key_path(entry.id));
     if !new.exists() {
@@ -93,7 +88,7 @@ pub async fn settle_key(home: &Home, entry: &VaultEntry, stores: &dyn Stores) ->
     let locking = home.clone();
     let _lock = match blocking(move || locking.lock_writer(id)).await {
         Ok(lock) => lock,
-        // That process is changing the keys, or the next command looks again.
+        // The lock holder is changing the keys, or else the next command retries.
         Err(ControlError::Busy { .. }) => return Ok(()),
         Err(error) => return Err(error.into()),
     };
@@ -105,16 +100,13 @@ pub async fn settle_key(home: &Home, entry: &VaultEntry, stores: &dyn Stores) ->
     let (_, header_hash) = open_header(store.backend.as_ref(), &store.url).await?;
     match open_keys(store.backend.as_ref(), id, &header_hash, &unlock).await {
         Ok(_) => Ok(KeyFile::replace(&new, &home.key_path(id))?),
-        // The vault never heard of it.
+        // The new key never reached the vault.
         Err(error) if error.kind() == Kind::Denied => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Renames the home's key file if it does not open this vault any more, although another secret does. Otherwise the node would use the file.
-///
-/// # Errors
-/// By cause. Then the file stays where it is.
+/// Renames the home's key file if only another secret opens this vault. Otherwise the node would use the file. On error the file stays.
 pub async fn set_aside_key(home: &Home, open: &OpenVault) -> Result<(), HomeError> {
     let id = open.vault.id;
     let path = home.key_path(id);
@@ -123,21 +115,21 @@ pub async fn set_aside_key(home: &Home, open: &OpenVault) -> Result<(), HomeErro
     }
     match KeyFile::load(&path, Some(id)) {
         Ok(file) => match open_keys(open.vault.backend.as_ref(), id, &open.header_hash, &file.unlock()).await {
-            // The store may refuse something, too. That says nothing about the key.
+            // The store can also return `Denied`, which says nothing about the key.
             Err(error) if matches!(cause(&error), Error::Key(error) if error.kind() == Kind::Denied) => {}
             opened => return Ok(opened.map(drop)?),
         },
         Err(KeyError::File(..) | KeyError::Wrong(..)) => {}
         Err(error) => return Err(error.into()),
     }
-    // Nobody deletes a key: an old copy of the vault may need it.
+    // Never delete a key: an old copy of the vault may need it.
     let mut names = (1_u32..).map(|number| path.with_extension(format!("old-{number}")));
     let old = names.find(|old| !old.exists()).expect("few files have such names");
     tracing::warn!(path = %path.display(), old = %old.display(), "the key file does not open its vault any more, so it gets another name");
     Ok(KeyFile::replace(&path, &old)?)
 }
 
-/// Opens the keys with the first secret that fits. If none does, returns the error of the first one, because the others are other readings of the same file.
+/// Opens the keys with the first secret that fits. If none does, returns the first error, because all come from the same file.
 async fn open_first(
     revisions: &Revisions,
     vault: VaultId,
@@ -157,7 +149,7 @@ async fn open_first(
     Err(refused.expect("there is a secret to try").into())
 }
 
-/// At least one secret, and the home's key file if it is from there.
+/// Returns at least one secret, and the description of the home's key file if that is their source.
 async fn find(
     home: Option<&Home>,
     revisions: &Revisions,
@@ -183,7 +175,7 @@ async fn find(
         let files = [Some(file.await?), new].into_iter().flatten();
         return Ok((files.map(|file| file.unlock()).collect(), Some(origin)));
     }
-    // Do not ask again if no answer can be right.
+    // Prompt only if the vault has a passphrase slot.
     let given = match names_slot_kind(vault, &revisions.objects, KeySlotKind::Passphrase) {
         true => source.passphrase(name)?,
         false => Vec::new(),

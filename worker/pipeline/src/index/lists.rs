@@ -1,7 +1,7 @@
-//! The list of packs that an index goes by.
+//! The pack list that an index uses.
 //!
-//! ◆ Newer lists replace older ones, and never the other way round. An index whose list is older than the newest one when a session opened answers that session
-//! `new`. So whoever cannot read a list only costs duplicates.
+//! ◆ Only newer lists replace older ones. If the index's list is older than the newest one at a session's start, it answers that session `new`.
+//! So an unreadable list only costs duplicates.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,13 +20,14 @@ use crate::control::lists::KnownList;
 #[derive(Default)]
 pub(super) struct GoesBy {
     list: Mutex<Option<Arc<ByList>>>,
-    /// The newest list whose gone packs were forgotten.
+    /// The newest list whose deletable packs were purged from the index.
     forgotten: AtomicU64,
 }
 
-/// Whether a list of the log takes the place of the one that an index goes by.
+/// Whether a list from the log replaces the index's current one.
 ///
-/// ◆ Newer ones have higher numbers. But a log that fell back into a cycle gives numbers again, and makes another list of that cycle. Then the first one never counted.
+/// ◆ Newer lists have higher numbers. But a log that was rolled back into a garbage collection run reissues numbers, and writes another list
+/// for that run. Then the first list never took effect.
 fn replaces(id: ListId, number: u64, now: Option<&ByList>) -> bool {
     now.is_none_or(|now| {
         let of = now.list.id;
@@ -35,14 +36,14 @@ fn replaces(id: ListId, number: u64, now: Option<&ByList>) -> bool {
 }
 
 impl LocalIndex {
-    /// The list that it goes by; none: every pack is good.
+    /// The current list. `None` means that every pack is good.
     pub fn list(&self) -> Option<Arc<ByList>> {
         lock(&self.by.list).clone()
     }
 
-    /// Goes by this list from now on, unless it has a newer one.
+    /// Switches to this list, unless the current one is newer.
     pub(crate) fn go_by(&self, list: Arc<ByList>) {
-        // Hold this until the database has the list, so that a newer one stays.
+        // Hold the lock until the database has the list, so that an older list cannot overwrite a newer one.
         let mut by = lock(&self.by.list);
         if replaces(list.list.id, list.number, by.as_deref()) {
             self.index.go_by(Some(Arc::clone(&list)));
@@ -50,7 +51,7 @@ impl LocalIndex {
         }
     }
 
-    /// One that goes by a list from its first question on.
+    /// Sets the list before the first lookup.
     pub(super) fn going_by(self, list: Option<Arc<ByList>>) -> Self {
         if let Some(list) = list {
             self.go_by(list);
@@ -58,23 +59,20 @@ impl LocalIndex {
         self
     }
 
-    /// Reads the newest list of the log, if it does not go by it already.
-    ///
-    /// # Errors
-    /// Those of the store; damage. It keeps its older list then.
+    /// Switches to the log's newest list, unless it is in use already. On error the older list stays.
     pub async fn follow(&self, vault: &Vault, newest: Option<KnownList>) -> Result<()> {
         let Some(newest) = newest else { return Ok(()) };
         if replaces(newest.id, newest.number, self.list().as_deref()) {
             self.go_by(newest.read(vault).await?);
         }
-        // ◆ It may go by a newer list that never came to count. What that lets go stays, and may have the only copy of something.
+        // ◆ The index may use a newer list that never took effect. Packs that this list would delete stay, and may hold the only copy of a chunk.
         if newest.counted != 0 && self.list().is_some_and(|by| by.number == newest.number) {
             self.forget_gone(newest.number);
         }
         Ok(())
     }
 
-    /// Forgets packs that a list lets go, once for each list. Otherwise the index would grow for ever. Nobody waits for this.
+    /// Purges the entries of deletable packs in the background, once per list. Otherwise the index would grow without bound.
     fn forget_gone(&self, number: u64) {
         if self.by.forgotten.fetch_max(number, Ordering::Relaxed) >= number {
             return;
@@ -90,7 +88,7 @@ impl LocalIndex {
         drop(tokio::spawn(forgetting.in_current_span()));
     }
 
-    /// As [`Self::follow`], for jobs, which go on with an older list.
+    /// As [`Self::follow`], but only logs errors, because jobs can continue with an older list.
     pub async fn follow_if_readable(&self, vault: &Vault, newest: Option<KnownList>) {
         if let Err(error) = self.follow(vault, newest).await {
             let error = chain(&error);

@@ -1,20 +1,19 @@
-//! The index of a vault on this machine: when to believe it, and what to do otherwise. A worker has one for each vault,
-//! or one for the slots that it answers for.
+//! A vault's local index, and the checks that decide whether to trust it. A worker has one per vault, or one for the slots that it owns.
 //!
-//! If the index says "known", a backup does not store the chunk. So an index with entries of missing packs would silently lose data. That happens if
-//! somebody sets the store back or replaces it. Therefore the index records the names of the newest packs before it takes their entries. When it is
-//! opened, all these packs must still be in the store. An index that fails one of these checks is deleted and made again from the vault (`opening`):
+//! If the index says "known", a backup does not store the chunk. So entries of missing packs would silently lose data, as after a store
+//! is rolled back or replaced. Therefore the index records the names of the newest packs (its witnesses) before it accepts their entries.
+//! An index that fails one of these checks on opening is deleted and rebuilt from the vault (`opening`):
 //! 1. It belongs to this vault and claim, is complete, and is not damaged.
 //! 2. The store has every recorded pack.
 //! 3. If it has entries, it has recorded packs.
-//! 4. It could take every pack ([`doubt`]).
+//! 4. No insert has failed ([`doubt`]).
 //!
-//! A cycle that frees space may have deleted a recorded pack. Then the list of packs says so, and the index stays. ◆ It answers only with packs that its list
-//! calls good (`lists`).
+//! Garbage collection may have deleted a recorded pack. Then the pack list says so, and the index stays.
+//! ◆ It answers only with packs that its list calls good (`lists`).
 //!
-//! Notes about damage and lost entries are deleted with the index. Footers say what frames should contain, but not
-//! whether they are readable. So the coordinators' log or the vault's catalogue also has the results of verifies, and the
-//! new index leaves out damaged places. It finds another copy of such a chunk, or the next backup stores the chunk again.
+//! Records of damage and lost entries are deleted with the index. Footers say what frames should contain, but not whether they are readable.
+//! So the coordinators' log or the vault's catalogue also has the verify results, and the new index leaves out damaged locations.
+//! It finds another copy of such a chunk, or the next backup stores the chunk again.
 
 mod lists;
 mod opening;
@@ -43,53 +42,53 @@ pub use opening::{IndexState, OpenError};
 pub use opening::{SlotsState, forget_first, is_gone, open, open_if_kept, open_slots};
 pub use relying::Relying;
 
-/// Packs that an index records as its witnesses. Those whose puts overlap may be taken in another order than they were put, and a snapshot of
-/// the store may fall between them; more than these never overlap by as much.
+/// The number of witnesses. Overlapping uploads may be indexed out of order, and a snapshot of the store may fall between them.
+/// Reordering never spans more than this many packs.
 pub const WITNESSES: usize = 8;
 const _: () = assert!(WITNESSES >= 4 * PACKS_IN_FLIGHT);
 
-/// An index in a database on this machine. It records the last packs that it took.
+/// An index in a local database. It records the last packs that it accepted.
 pub struct LocalIndex {
     index: RocksIndex,
     doubtful: PathBuf,
     witnesses: Mutex<Witnesses>,
     by: GoesBy,
-    /// Of a worker's slots: whether there are packs that it did not take, and will not be sent again.
+    /// For an index of slots: whether it missed packs that will not be sent again.
     lack: Mutex<Lack>,
-    /// Says of every insert that the disk is full.
+    /// Fails every insert as if the disk were full.
     #[cfg(any(test, feature = "testing"))]
     pub is_full: std::sync::atomic::AtomicBool,
-    /// It takes nothing, and its disk is not full.
+    /// Fails every insert with an I/O error.
     #[cfg(any(test, feature = "testing"))]
     pub is_stuck: std::sync::atomic::AtomicBool,
-    /// That it lacks something cannot be written down.
+    /// Fails to write the marker for missed packs.
     #[cfg(any(test, feature = "testing"))]
     pub is_mute: std::sync::atomic::AtomicBool,
 }
 
-/// Whether there are packs that an index of slots did not take.
+/// Whether an index of slots has missed packs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Lack {
     #[default]
     Nothing,
-    /// Some, and the next process finds that written down.
+    /// Packs are missing, and a marker on disk says so.
     Noted,
-    /// Some, and only this process knows.
+    /// Packs are missing, and only this process knows.
     Unnoted,
 }
 
-/// What became of packs that were sent to an index of slots.
+/// The result of inserting packs into an index of slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Taken {
     All,
-    /// They are not, and the index knows that it lacks them, also after a restart if this is so.
+    /// The insert failed, and the index knows that it lacks these packs.
     Nothing {
-        /// Whether that is written down.
+        /// Whether that knowledge survives a restart.
         is_noted: bool,
     },
 }
 
-/// The names of the last packs taken, oldest first.
+/// The names of the last accepted packs, oldest first.
 #[derive(Debug, Clone, Default)]
 struct Witnesses(VecDeque<String>);
 
@@ -98,7 +97,7 @@ impl Witnesses {
         Self(text.split_whitespace().map(str::to_owned).collect())
     }
 
-    /// Takes a name. Returns whether it is new.
+    /// Returns whether the name is new.
     fn add(&mut self, name: String) -> bool {
         if self.0.contains(&name) {
             return false;
@@ -123,15 +122,14 @@ pub fn stamp(vault: VaultId, claim: ListedClaim) -> Stamp {
     }
 }
 
-/// Packs of entries, each once, in order.
+/// The packs of these entries, in order and without consecutive duplicates.
 fn packs(entries: &[(ChunkId, Location)]) -> Vec<PackId> {
     let mut packs: Vec<PackId> = entries.iter().map(|(_, location)| location.pack).collect();
     packs.dedup();
     packs
 }
 
-/// Says that the index must be made anew before it is believed again. Durable when this returns. On a full disk it does not say why: an empty file mostly
-/// finds a place there, and it is a full disk that makes most indexes doubtful.
+/// Durably marks the index as needing a rebuild. A full disk is the usual cause, and then the marker is left empty so that it usually fits.
 pub fn doubt(marker: &Path, why: &str) -> Result<(), ControlError> {
     match files::replace(marker, why.as_bytes()) {
         Err(error) if error.kind() == Kind::Full => files::replace(marker, b""),
@@ -140,7 +138,7 @@ pub fn doubt(marker: &Path, why: &str) -> Result<(), ControlError> {
 }
 
 impl LocalIndex {
-    /// Of a database that has seen no pack yet, or is only measured.
+    /// Wraps a database that has no packs yet, or is only measured.
     pub fn new(index: RocksIndex, doubtful: PathBuf) -> Self {
         Self::with(index, doubtful, Witnesses::default())
     }
@@ -161,12 +159,12 @@ impl LocalIndex {
         }
     }
 
-    /// The database, for what the port does not say.
+    /// The database, for operations that `ChunkIndex` lacks.
     pub fn rocks(&self) -> &RocksIndex {
         &self.index
     }
 
-    /// Records packs whose entries are about to come.
+    /// Records packs before their entries are inserted.
     pub async fn witness(&self, packs: impl IntoIterator<Item = PackId>) -> Result<(), IndexError> {
         // Hold this while writing, so that an older text never replaces a newer one.
         let mut witnesses = self.witnesses.lock().await;
@@ -179,18 +177,16 @@ impl LocalIndex {
             #[cfg(any(test, feature = "testing"))]
             self.check_space()?;
             self.index.set_witness(&with_these.text()).await?;
-            // ◆ Remember it only now. If writing the name failed, the next entries of this pack must record it.
+            // ◆ Update memory only after the write. If it failed, the next entries of this pack must record the name again.
             *witnesses = with_these;
         }
         Ok(())
     }
 
-    /// As [`ChunkIndex::insert`], for a worker's slots, of packs that are whole in these groups of slots as far as those are here; of none, with no groups.
+    /// As [`ChunkIndex::insert`], for a worker's slots. `groups` is a mask of the slot groups in which these packs are complete for this index.
     ///
-    /// A database that could not write goes on refusing for a while: its disk is full, or worse. So nobody has to send them again. See [`Self::lacks`].
-    ///
-    /// # Errors
-    /// When it is not the database's to take them, or it is damaged.
+    /// After a failed write the database keeps refusing for a while, so senders need not retry. See [`Self::lacks`].
+    /// Fails if the database may not accept these entries, or is damaged.
     pub async fn insert_packs(
         &self,
         session: IndexSession,
@@ -220,7 +216,7 @@ impl LocalIndex {
         self.index.begin_slots(slots, since).await
     }
 
-    /// Writes down that it lacks something, as [`Self::lacks`] then says. Returns whether the next process finds that.
+    /// Records that entries are missing, for [`Self::lacks`]. Returns whether the record survives a restart.
     pub async fn note_lack(&self, error: &IndexError) -> bool {
         let mut lack = self.lack.lock().await;
         if *lack == Lack::Nothing {
@@ -235,11 +231,11 @@ impl LocalIndex {
         *lack == Lack::Noted
     }
 
-    /// Whether its disk has space, so that it takes nothing for another reason.
+    /// Whether the disk has space, so that failing inserts have another cause.
     pub async fn has_space(&self) -> bool {
-        /// RocksDB goes on by itself once there is space for its largest memtable, which is a quarter of this.
+        /// RocksDB resumes by itself once there is space for its largest memtable, which is a quarter of this.
         const FREE: u64 = 64 << 20;
-        /// What a quota has to leave, which the disk does not know.
+        /// The size of a test write. It detects quotas, which the free space does not show.
         const PROBE: usize = 1 << 20;
         #[cfg(any(test, feature = "testing"))]
         if self.is_full.load(std::sync::atomic::Ordering::Relaxed) {
@@ -256,19 +252,19 @@ impl LocalIndex {
         .await
     }
 
-    /// Whether there are packs that it did not take, and nobody will send again. Its slots may be called complete nevertheless, until [`Self::refill`].
+    /// Whether it missed packs that will not be sent again. Its slots may still be marked complete until [`Self::refill`].
     pub async fn lacks(&self) -> bool {
         *self.lack.lock().await != Lack::Nothing
     }
 
-    /// Whether the next process finds that written down.
+    /// Whether the marker for missed packs survives a restart.
     pub async fn is_lack_noted(&self) -> bool {
         *self.lack.lock().await == Lack::Noted
     }
 
-    /// Says of all of its slots that they are to be filled again, by a list of packs that is made after this. They keep what they have.
+    /// Marks all slots for a refill from a pack listing that is taken after this call. Existing entries stay.
     pub async fn refill(&self) -> Result<(), IndexError> {
-        // Hold this to the end. If another pack fails meanwhile, its doubt must be written after this one is cleared.
+        // Hold the lock to the end. If another pack fails meanwhile, its marker must be written after this one is removed.
         let mut lack = self.lack.lock().await;
         #[cfg(any(test, feature = "testing"))]
         self.check_space()?;
@@ -293,7 +289,7 @@ impl LocalIndex {
         Err(IndexError::database("write packs", kind, source))
     }
 
-    /// Writes down that it did not take a pack. Returns whether that went well.
+    /// Writes the marker for a failed insert. Returns whether that succeeded.
     async fn write_doubt(&self, error: &IndexError) -> bool {
         #[cfg(any(test, feature = "testing"))]
         if self.is_mute.load(std::sync::atomic::Ordering::Relaxed) {

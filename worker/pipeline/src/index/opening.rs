@@ -1,4 +1,4 @@
-//! Opens an index if it can be believed, and otherwise makes a new one.
+//! Opens an index if it can be trusted, and otherwise rebuilds it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,33 +21,28 @@ use crate::control::ControlError;
 use crate::damage::frame_of;
 use crate::files;
 
-/// Why an index could be neither opened nor made anew.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The small files beside it.
+    /// An error on the marker files beside the index.
     #[error(transparent)]
     Files(#[from] ControlError),
-    /// The database, or the vault that it is made from.
     #[error(transparent)]
     Storage(#[from] tresor_storage::Error),
 }
 
-/// What became of the index when a vault was opened for writing.
+/// The outcome of opening an index for writing.
 #[derive(Debug)]
 pub enum IndexState {
-    /// It is of the vault's present state.
+    /// The index matches the vault's current state.
     Kept,
-    /// It was made anew from the vault.
     Rebuilt {
-        /// Why.
         why: String,
-        /// What was read for it.
         report: Box<Report>,
     },
 }
 
-/// Opens the index at `path`, which goes by `list`. Makes it again, without places in the known `damage`, if it is in doubt or `force` gives
-/// a reason. A doubt is marked by the file `path` with the ending `.doubtful`.
+/// Opens the index at `path` with the pack list `list`. Rebuilds it, without the known `damage`, if it is in doubt or `force` gives a reason.
+/// The file `path` with the extension `.doubtful` marks a doubt.
 pub async fn open(
     path: &Path,
     stamp: Stamp,
@@ -71,7 +66,7 @@ pub async fn open(
     let doing = || String::from("build the index again from the vault");
     RocksIndex::destroy(path).await.doing(doing)?;
     let load = RocksIndex::load(path, stamp).await.doing(doing)?;
-    // Of two copies of a chunk, it keeps that in a good pack.
+    // Of two copies of a chunk, the load keeps the one in a good pack.
     load.go_by(list.clone());
     let recording = Recording {
         load,
@@ -93,7 +88,7 @@ pub async fn open(
         .finish(Some(text.as_str()).filter(|text| !text.is_empty()))
         .await
         .doing(doing)?;
-    // Write this last. Until then, whoever opens the index makes it again.
+    // Remove the marker last. Until then, the next open rebuilds the index again.
     files::remove(&doubtful)?;
     let index = LocalIndex::with(index, doubtful, witnesses).going_by(list);
     Ok((
@@ -105,7 +100,7 @@ pub async fn open(
     ))
 }
 
-/// Opens the index at `path`, which goes by `list`, if it can be believed as it is.
+/// Opens the index at `path` with the pack list `list`, unless it needs a rebuild.
 pub async fn open_if_kept(
     path: &Path,
     stamp: Stamp,
@@ -120,17 +115,17 @@ pub async fn open_if_kept(
     Ok(kept.map(|(index, witnesses)| LocalIndex::with(index, doubtful, witnesses).going_by(list)))
 }
 
-/// What became of the index of a worker's slots when it was opened.
+/// The outcome of opening the index of a worker's slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SlotsState {
     Kept,
     First,
-    /// There was one, and what it had is gone.
+    /// An earlier index existed, and its entries are lost.
     Anew,
 }
 
-/// Opens the index at `path` for a worker's slots, which goes by `list`. Makes an empty one if it cannot be believed, or if another life than
-/// `life` used it last. The rebuild of its slots then fills it.
+/// Opens the index at `path` for a worker's slots, with the pack list `list`.
+/// Creates an empty one if it cannot be trusted, or if an incarnation other than `life` used it last. The slot rebuild then fills it.
 pub async fn open_slots(
     path: &Path,
     stamp: Stamp,
@@ -140,7 +135,7 @@ pub async fn open_slots(
 ) -> std::result::Result<(LocalIndex, SlotsState), OpenError> {
     let doing = || String::from("open the index of slots");
     let doubtful = path.with_extension("doubtful");
-    // This stays, even without the database, because a lost index is not the first one.
+    // This marker outlives the database, to tell a lost index from a first one.
     let known = path.with_extension("known");
     let is_first = !known.exists() && !path.exists();
     if !known.exists() {
@@ -172,10 +167,10 @@ pub async fn open_slots(
     Ok((LocalIndex::new(index, doubtful).going_by(list), state))
 }
 
-/// Takes a first index back from which nothing was answered yet: one that is made later is the first. Without this it only costs more.
+/// Removes a first index that has answered nothing yet, so that the next one counts as the first. This is only an optimisation.
 pub async fn forget_first(path: &Path) {
     if RocksIndex::destroy(path).await.is_ok() {
-        // Keep this order: a database without this note looks like an older one.
+        // Keep this order: a database without this marker looks like an older one.
         let _ = files::remove(&path.with_extension("known"));
     }
 }
@@ -184,7 +179,7 @@ fn doubt_of(marker: &Path) -> Option<String> {
     files::read(marker).unwrap_or_else(|_| Some(String::from("it may be incomplete")))
 }
 
-/// Opens what is there, or says why it must be made anew.
+/// Opens the existing index, or returns the reason for a rebuild.
 async fn keep(
     path: &Path,
     stamp: Stamp,
@@ -206,7 +201,7 @@ async fn keep(
     if witnesses.0.is_empty() && index.count().await.doing(doing)? > 0 {
         return Ok(Err(String::from("it does not list its newest packs")));
     }
-    // All at once: the store may be far away.
+    // Check concurrently, because latency may be high.
     let looks = join_all(witnesses.0.iter().map(|name| vault.backend.length(name))).await;
     for (name, found) in witnesses.0.iter().zip(looks) {
         match found {
@@ -229,7 +224,7 @@ pub fn is_gone(by: Option<&ByList>, pack: PackId) -> bool {
     by.is_some_and(|by| by.list.standing(pack) == Standing::Gone)
 }
 
-/// Whether a list says that a witness may be gone: a pack, or an index segment whose packs are all gone.
+/// Whether a list explains a missing witness: a deletable pack, or an index segment whose packs are all deletable.
 fn is_explained(list: &List, name: &str) -> bool {
     match (names::parse_pack(name), names::parse_index_segment(name)) {
         (Some(pack), _) => list.explains_absence(pack),
@@ -257,7 +252,7 @@ impl Target for Recording {
         for pack in packs(&entries) {
             last.add(names::pack(pack));
         }
-        // Keep entries that only lie between damage. One of them may be the only good copy, and no backup relies on it.
+        // Keep entries that merely lie within a span of damage. One may be the only good copy, and no backup relies on it.
         entries.retain(|(_, at)| !self.damage.names(frame_of(at)) && !is_gone(self.list.as_deref(), at.pack));
         Target::add(&self.load, entries).await
     }
@@ -289,12 +284,11 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId(1);
 
-    /// A vault, and a folder for its index.
     struct Story {
         store: Memory,
         vault: Arc<Vault>,
         folder: TempDir,
-        /// What the log says of packs.
+        /// The pack list from the log.
         list: Option<Arc<ByList>>,
     }
 
@@ -333,7 +327,7 @@ mod tests {
             (Arc::new(index), state)
         }
 
-        /// Puts a pack with one chunk. Returns the chunk, and where it is.
+        /// Uploads a pack with one chunk. Returns the chunk's id and location.
         async fn pack(&self, index: &Arc<LocalIndex>, number: u8) -> (ChunkId, Location) {
             let session = session(number);
             let writer = Writer {
@@ -379,7 +373,7 @@ mod tests {
         assert!(matches!(state, IndexState::Kept));
         assert!(knows(&index, lost).await);
         drop(index);
-        // The store goes back to a snapshot between both; no index segment tells, as none does of an interrupted backup.
+        // Roll the store back to a snapshot between the two. No index segment reveals it, as after an interrupted backup.
         let pack = names::pack(at.pack);
         story.store.delete(&pack).await.unwrap();
         let (index, state) = story.open().await;
@@ -420,12 +414,12 @@ mod tests {
         let (index, state) = story.open().await;
         assert!(matches!(state, IndexState::Kept), "{state:?}");
         assert!(!knows(&index, gone).await && !knows(&index, struck).await && knows(&index, good).await);
-        // A lease that is older comes later.
+        // An older lease arrives later.
         index.go_by(by(55, Standing::Good));
         assert_eq!(index.list().unwrap().number, 60);
         assert!(!knows(&index, struck).await);
         drop(index);
-        // Without the list, nobody says why the pack is missing.
+        // Without the list, nothing explains the missing pack.
         story.list = None;
         assert!(matches!(story.open().await.1, IndexState::Rebuilt { .. }));
     }

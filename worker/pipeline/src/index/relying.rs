@@ -10,22 +10,21 @@ use tresor_storage::index::{Answer, ChunkIndex, IndexError, IndexSession};
 use tresor_vocabulary::causes::chain;
 use tresor_vocabulary::rule::{Rule, holds};
 
-/// Answers with the packs that the session's anchor has.
+/// Answers only with packs that the session's anchor store has.
 ///
-/// ◆ An index says that a pack is somewhere. It may have come from a session that ended before all stores had it. So each answer is checked in the stores, and the
-/// session remembers on which packs it relies.
+/// ◆ An indexed pack may come from a session that ended before all stores had it.
+/// So each answer is checked in the stores, and the session remembers on which packs it relies.
 pub struct Relying {
     index: Arc<dyn ChunkIndex>,
     copies: Arc<Copies>,
 }
 
 impl Relying {
-    /// Asks `index`, and then the stores.
     pub fn new(index: Arc<dyn ChunkIndex>, copies: Arc<Copies>) -> Self {
         Self { index, copies }
     }
 
-    /// Has the index take another place for these as soon as somebody stores them again.
+    /// Marks these entries as lost, so that the next stored copy replaces them.
     async fn forget(&self, entries: Vec<(ChunkId, Location)>) {
         if entries.is_empty() {
             return;

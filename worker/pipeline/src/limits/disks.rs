@@ -10,7 +10,7 @@ use crate::extent::Extent;
 use crate::sink::{DiskSink, SinkError};
 use crate::source::{DiskSource, SourceDescription, SourceError, Steadiness};
 
-/// Reads are cut at multiples of this where they are limited: disks are read by sectors and pages.
+/// Throttled reads are split at multiples of this, to stay aligned to sectors and pages.
 const GRAIN: usize = 4096;
 
 struct PacedSource {
@@ -18,7 +18,7 @@ struct PacedSource {
     pace: Pace,
 }
 
-/// A disk that is read as fast as the pace lets through.
+/// Throttles the reads of a disk.
 pub fn paced_source(inner: Arc<dyn DiskSource>, pace: Pace) -> Arc<dyn DiskSource> {
     Arc::new(PacedSource { inner, pace })
 }
@@ -78,7 +78,7 @@ struct PacedSink {
     pace: Pace,
 }
 
-/// A disk that is written as fast as the pace lets through.
+/// Throttles the writes to a disk.
 pub fn paced_sink(inner: Arc<dyn DiskSink>, pace: Pace) -> Arc<dyn DiskSink> {
     Arc::new(PacedSink { inner, pace })
 }

@@ -1,4 +1,4 @@
-//! Memory of a worker as a sum of permits: every job that runs holds one, and no job holds more than [`job_memory`].
+//! Bounds a worker's memory by its permits. Each running job holds one permit, and uses at most [`job_memory`].
 
 use tresor_storage::bounds::{
     DISKS_AT_ONCE, FRAME_CHUNKS_PLAIN_MAX, INDEX_SEGMENT_MAX, PACK_MAX, PACKS_IN_FLIGHT, READ_FLIGHT_BYTES, SEGMENT,
@@ -6,23 +6,23 @@ use tresor_storage::bounds::{
 
 use crate::restore::MEMORY_MAX as RESTORE_MEMORY;
 
-/// Cores up to which one sum is enough for every job: a restore has other things in work than a backup, and takes no less on fewer.
+/// The bound is the same for up to this many cores, because a restore's memory does not shrink with fewer.
 const CORES: u64 = 64;
 /// Frames that wait for their pack.
 const FRAMES: u64 = 12;
-/// What is not counted piece by piece: recipes, lists of chunks, contexts of zstd, tasks.
+/// An allowance for the rest: recipes, chunk lists, zstd contexts and tasks.
 const REST: u64 = 64 << 20;
 
-/// The most that one job holds, bytes, where it works on 64 cores or fewer.
+/// The most bytes that one job uses on up to 64 cores.
 pub const JOB_MEMORY: u64 = job_memory(CORES);
-/// A restore holds less than a backup may, also with as many disks in work as there can be.
+/// A restore stays within a backup's bound, even with the most concurrent disks.
 const _: () = assert!(RESTORE_MEMORY + REST <= JOB_MEMORY);
 
-/// The most that one job holds, bytes, where it works on so many cores; the chunk index and the process itself come on top, once.
+/// The most bytes that one job uses on `cores` cores. The chunk index and the process itself come on top, once.
 pub const fn job_memory(cores: u64) -> u64 {
     let cores = if cores > CORES { cores } else { CORES };
     // A backup fetches little from its store. So the six segments that its frames may keep fit into the bytes for reads.
-    // Two more than cores, as many of each of the disks that are read at once.
+    // Cores + 2 segments, rounded up to an equal number per concurrent disk.
     let segments = (cores + 2).next_multiple_of(DISKS_AT_ONCE as u64);
     segments * SEGMENT
         + FRAMES * FRAME_CHUNKS_PLAIN_MAX as u64
@@ -32,7 +32,7 @@ pub const fn job_memory(cores: u64) -> u64 {
         + REST
 }
 
-/// Jobs at a time, each on so many cores, for which so much memory is enough; one at the least.
+/// How many of `permits` concurrent jobs fit into `memory`; at least one.
 pub fn permits_within(memory: u64, permits: u32, cores: usize) -> u32 {
     let fit = u32::try_from(memory / job_memory(cores as u64)).unwrap_or(u32::MAX);
     permits.min(fit).max(1)
@@ -48,10 +48,10 @@ mod tests {
         assert_eq!(permits_within(4 * JOB_MEMORY - 1, 8, 64), 3);
         assert_eq!(permits_within(u64::MAX, 8, 64), 8);
         assert_eq!(permits_within(0, 8, 64), 1);
-        // Each core more has a segment more in work.
+        // Each additional core has one more segment in flight.
         assert_eq!(job_memory(128) - JOB_MEMORY, 64 * SEGMENT);
         assert_eq!(permits_within(4 * JOB_MEMORY, 8, 128), 2);
-        // What documents say: some hundred megabytes.
+        // The docs promise a few hundred megabytes.
         assert!((500 << 20..700 << 20).contains(&JOB_MEMORY), "{JOB_MEMORY}");
     }
 }

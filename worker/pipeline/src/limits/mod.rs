@@ -1,9 +1,9 @@
 //! Applies the limits that coordinators report to the jobs of this worker.
 //!
-//! Several workers share the limit of a store or host. This worker uses the share in the last answer to a heartbeat.
-//! The share ends one lease after that heartbeat was sent. (The coordinator's `lead/shares` explains why all shares
-//! together never exceed the limit.) Without a share, transfers wait, but jobs do not fail. They continue when a
-//! coordinator answers. The worker reports everything that may transfer data (`uses`), so that it gets a share.
+//! Several workers share the limit of a store or host. This worker uses the share from the last heartbeat response.
+//! The share expires one lease after that heartbeat was sent. (The leader's `shares` explains why the sum never exceeds the limit.)
+//! Without a share, transfers wait until a coordinator answers, but jobs do not fail.
+//! The worker reports everything that may transfer data (`uses`), so that it gets a share.
 
 mod disks;
 mod memory;
@@ -28,52 +28,51 @@ use uses::{Place, Use, Uses};
 
 use crate::blocking::lock;
 
-/// All of a limit, in the parts of which shares are.
+/// A whole limit. Shares are in millionths.
 pub const WHOLE: u32 = 1_000_000;
-/// How soon to beat again while more of a limit is meant for this worker and others hold it still.
+/// The heartbeat interval while this worker waits for a share that others still hold.
 pub const PENDING_PAUSE: Duration = Duration::from_millis(250);
 
-/// What limits say now, as far as they bind this worker.
+/// The current limits that apply to this worker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LimitsTold {
-    /// By what they are of: `store URL`, `host NAME`, `worker NUMBER`, `job NUMBER`. Of stores and hosts, for all workers together.
+    /// Keyed by scope: `store URL`, `host NAME`, `worker NUMBER` or `job NUMBER`. Store and host limits cover all workers together.
     pub rates: BTreeMap<String, Rates>,
-    /// Another number when other jobs run under limits that workers share.
+    /// Changes when the set of jobs under shared limits changes.
     pub jobs: u64,
-    /// The newest lease of this worker that they know of.
+    /// The newest lease of this worker that these limits reflect.
     pub lease: Epoch,
 }
 
-/// What is said of a limit with a beat.
+/// A heartbeat's report on one limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ShareSaid {
-    /// Millionths that this worker acts on.
+    /// The share in use, in millionths.
     pub share: u32,
-    /// How many work under it here.
+    /// The number of local users of the limit.
     pub uses: u32,
 }
 
-/// The shares that a beat was answered with.
+/// The shares in a heartbeat response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SharesGiven {
-    /// Millionths, by what the limit is of.
+    /// Millionths, by the limit's scope.
     pub shares: BTreeMap<String, u32>,
-    /// More is meant for this worker.
+    /// This worker is due a larger share, which others still hold.
     pub is_pending: bool,
 }
 
-/// The limits of a worker.
 pub struct Limits {
     state: Mutex<State>,
     uses: Arc<Uses>,
-    /// Limits were told.
+    /// Signals new limits.
     heard: watch::Sender<()>,
 }
 
 struct State {
     told: LimitsTold,
     shares: BTreeMap<String, u32>,
-    /// Until when they are acted on.
+    /// When the shares expire.
     until: Instant,
     worker: Arc<Throttle>,
     disks: Arc<Throttle>,
@@ -83,7 +82,7 @@ struct State {
     begun: BTreeMap<JobId, (Epoch, Rates)>,
 }
 
-/// The throttles for all of a job's transfers to its stores. While this is held, the job counts as working there.
+/// The throttles for all of a job's store transfers. While this is held, the job counts as a user of these stores.
 struct OfJob {
     throttle: Arc<Throttle>,
     /// By the URLs of stores.
@@ -95,7 +94,7 @@ fn is_shared(of: &str) -> bool {
     of.starts_with("store ") || of.starts_with("host ")
 }
 
-/// The beginnings of a URL that a limit can be of: up to each slash, and all of it.
+/// The URL prefixes that a limit can name: up to each slash, and the whole URL.
 fn prefixes(url: &str) -> impl Iterator<Item = &str> {
     let url = url.trim_end_matches('/');
     let ends = url.match_indices('/').map(|(at, _)| at).chain([url.len()]);
@@ -124,7 +123,7 @@ impl Limits {
         lock(&self.state)
     }
 
-    /// What limits say from now on.
+    /// Applies new limits.
     pub fn take(&self, told: LimitsTold) {
         let mut state = self.state();
         let is_other = told.jobs != state.told.jobs || !told.rates.keys().eq(state.told.rates.keys());
@@ -139,7 +138,7 @@ impl Limits {
         }
     }
 
-    /// A job begins under a lease that came with this limit.
+    /// Registers a job with the limit that came with its lease.
     pub fn begin(&self, job: JobId, lease: Epoch, limit: Option<Rates>) {
         let mut state = self.state();
         state.begun.remove(&job);
@@ -150,7 +149,7 @@ impl Limits {
         state.apply();
     }
 
-    /// Waits until others work under limits that are shared, here or elsewhere: then a beat is due.
+    /// Waits until the users of shared limits change, here or on other workers. Then a heartbeat is due.
     pub async fn beat_is_due(&self) {
         loop {
             self.uses.changed.notified().await;
@@ -171,7 +170,7 @@ impl Limits {
         }
     }
 
-    /// The shares that it acts on and how many work here, by limit: to be said with a beat.
+    /// The share and the number of users of each limit, for the next heartbeat.
     pub fn shares(&self, now: Instant) -> BTreeMap<String, ShareSaid> {
         self.expire(now);
         let state = self.state();
@@ -187,7 +186,7 @@ impl Limits {
         said.filter(|(_, said)| *said != ShareSaid::default()).collect()
     }
 
-    /// A beat was answered. Says how soon the next one is due for the sake of shares, if it is.
+    /// Applies the shares of a heartbeat response. Returns the time of the next heartbeat, if the shares need an early one.
     pub fn answered(&self, given: SharesGiven, sent: Instant, lease: Duration, now: Instant) -> Option<Instant> {
         let mut state = self.state();
         let is_other = state.shares != given.shares;
@@ -197,20 +196,20 @@ impl Limits {
         drop(state);
         self.expire(now);
         match (is_other, given.is_pending) {
-            // Other workers get what became free as soon as the coordinator hears of it.
+            // Report at once, so that the coordinator can give a freed share to other workers.
             (true, _) => Some(now),
             (false, true) => Some(now + PENDING_PAUSE),
             (false, false) => None,
         }
     }
 
-    /// When the shares end if no beat is answered before.
+    /// When the shares expire, unless a heartbeat renews them.
     pub fn until(&self) -> Option<Instant> {
         let state = self.state();
         (!state.shares.is_empty()).then_some(state.until)
     }
 
-    /// Acts on no share any more when its time is over.
+    /// Drops the shares if they have expired.
     pub fn expire(&self, now: Instant) {
         let mut state = self.state();
         if now >= state.until && !state.shares.is_empty() {
@@ -222,7 +221,7 @@ impl Limits {
         }
     }
 
-    /// What the transfers of a job to a store pass.
+    /// The throttles for a job's transfers to a store.
     pub fn pace(&self, job: JobId, url: &str) -> Pace {
         let mut state = self.state();
         state.jobs.retain(|_, of_job| of_job.strong_count() > 0);
@@ -242,8 +241,7 @@ impl Limits {
         Pace::new(Arc::clone(&of_job.throttle), shared).keeping(of_job)
     }
 
-    /// The throttles for transfers that fill index slots and belong to no job. Drop this when they have ended, because
-    /// until then a share of the store's limits is kept for them.
+    /// The throttles for filling index slots, which belongs to no job. Drop this afterwards, because it holds a share of the store's limits.
     pub fn pace_of_slots(&self, url: &str) -> Pace {
         let mut state = self.state();
         let shared = state.shared(url);
@@ -251,7 +249,7 @@ impl Limits {
         Pace::new(Arc::default(), shared).keeping(self.uses.begin(Place::Store(url.to_owned())))
     }
 
-    /// What a job reads from disks of this host, and writes to them, passes.
+    /// The throttle for a job's reads and writes on this host's disks.
     pub fn disks(&self) -> Pace {
         let disks = Arc::clone(&self.state().disks);
         Pace::new(Arc::default(), [disks]).keeping(self.uses.begin(Place::Disks))
@@ -273,14 +271,14 @@ impl State {
         std::iter::once(Arc::clone(&self.worker)).chain(stores).collect()
     }
 
-    /// The limit of a job alone.
+    /// The job's own limit.
     fn of_job(&self, job: JobId) -> Rates {
         let begun = self.begun.get(&job).map(|(_, rates)| *rates);
         let told = || self.told.rates.get(&format!("job {job}")).copied();
         begun.or_else(told).unwrap_or(Rates::NONE)
     }
 
-    /// Sets all throttles to what was told.
+    /// Sets all throttles to the current limits and shares.
     fn apply(&self) {
         let mut worker = Rates::NONE;
         let mut disks = Rates::NONE;

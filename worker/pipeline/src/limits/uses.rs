@@ -1,8 +1,7 @@
-//! Counts what uses shared limits here. Each heartbeat reports it, so that everything that may transfer data gets a share.
+//! Counts the local users of shared limits. Each heartbeat reports them, so that everything that may transfer data gets a share.
 //!
-//! Coordinators know the jobs that they gave to this worker. They do not know about ranges that it reads for other workers, or slots
-//! that it makes from the store. Nor do they know about attempts that finish something after their lease. So this module counts
-//! everything that may pass the throttles. A [`Pace`](tresor_storage::throttle::Pace) keeps its [`Use`] as long as a transfer needs it.
+//! Coordinators know only this worker's jobs. They do not know its helper ranges, slot rebuilds, or attempts that outlive their lease.
+//! So this module counts every user of a throttle. A [`Pace`](tresor_storage::throttle::Pace) keeps its [`Use`] as long as a transfer needs it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,7 +19,7 @@ pub(super) enum Place {
 }
 
 impl Place {
-    /// Whether this worker has a limit for its work there: `store URL`, `host NAME`.
+    /// Whether the limit with this scope (`store URL` or `host NAME`) applies here.
     fn is_of(&self, limit: &str) -> bool {
         match (self, limit.split_once(' ')) {
             (Self::Store(url), Some(("store", limited))) => prefixes(url).any(|prefix| prefix == limited),
@@ -33,11 +32,11 @@ impl Place {
 #[derive(Debug, Default)]
 pub(super) struct Uses {
     counts: Mutex<BTreeMap<Place, u32>>,
-    /// Somebody began, or ended.
+    /// Signals that a use began or ended.
     pub(super) changed: Notify,
 }
 
-/// One that works, until this is dropped.
+/// Counts as one user until it is dropped.
 #[derive(Debug)]
 pub(super) struct Use {
     uses: Arc<Uses>,

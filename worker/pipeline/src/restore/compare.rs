@@ -1,7 +1,7 @@
 //! Finds the segments in which a target differs from a point, before anything is written.
 //!
-//! The node above a leaf has the fingerprint of its segment. If the target has the same one, nothing of that segment is read from the store, and none of its chunks is named.
-//! Whoever has a key that only reads, or a recipe without that fingerprint, compares the chunks.
+//! A leaf's parent node has the segment's fingerprint. If the target's matches, the segment needs no store read and no chunk hashing.
+//! With a read-only key, or a recipe without that fingerprint, the chunks are compared instead.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -22,14 +22,14 @@ use crate::source::{self, SourceSpec, buffer};
 
 /// Segments that are read from the target at once.
 const SEGMENTS_AT_ONCE: usize = 16;
-/// Segments of a disk that a plan compares, at most: 1 GiB.
+/// Most segments of a disk that a preview compares: 1 GiB.
 const SAMPLES: u64 = 256;
 
 /// Which segments differ.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Differences {
     differs: Vec<bool>,
-    /// Bytes of the others that the point has data for.
+    /// Bytes of the equal segments in which the point has data.
     pub(super) bytes_equal: u64,
 }
 
@@ -38,20 +38,18 @@ impl Differences {
         self.differs.get(segment as usize).is_none_or(|differs| *differs)
     }
 
-    /// The most that will be written.
+    /// An upper bound of the bytes to write.
     pub(super) fn bytes(&self) -> u64 {
         self.differs.iter().filter(|differs| **differs).count() as u64 * SEGMENT
     }
 }
 
-/// What a look at some segments of a target has found.
+/// The result of comparing a sample of a target's segments.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Sample {
-    /// How many differ.
     pub(super) differ: u64,
-    /// How many were compared.
+    /// The number of segments compared.
     pub(super) seen: u64,
-    /// How long that took.
     pub(super) took: Duration,
 }
 
@@ -61,21 +59,18 @@ struct Comparison {
     ids: IdKeys,
     size: u64,
     cores: Arc<Cores>,
-    /// Fresh memory costs as much as a read.
+    /// Reused, because a fresh buffer costs as much as a read.
     buffers: Mutex<Vec<BytesMut>>,
 }
 
-/// How a segment of the target stands to the point's.
+/// The result of comparing one segment.
 enum Found {
     Differs,
-    /// With so many bytes of data.
+    /// Holds the segment's bytes of data.
     Equal(u64),
 }
 
-/// Reads all of a target. Counts what is equal as done.
-///
-/// # Errors
-/// Those of the target. Of the recipe, only what is no damage: a damaged segment differs, and whoever restores it says so.
+/// Compares the whole target, and counts equal segments as done. A segment with a damaged recipe differs, and its restore reports the damage.
 pub(super) async fn differences(
     reader: &Arc<VaultReader>,
     request: &RestoreRequest,
@@ -97,10 +92,7 @@ pub(super) async fn differences(
     Ok(all)
 }
 
-/// Compares segments all over the disk at a target until a moment, for a plan. All of a small disk are compared.
-///
-/// # Errors
-/// As for [`differences`].
+/// Compares evenly spaced segments of a target until a deadline, for a preview. A small disk is compared in full.
 pub(super) async fn sample(
     reader: &Arc<VaultReader>,
     placed: &Placed<'_>,
@@ -166,7 +158,7 @@ impl Comparison {
         Ok((length, found))
     }
 
-    /// Compares what a target has in a segment. Gives the buffer back, unless that is damaged in the vault.
+    /// Compares one segment of the target. Returns the buffer, unless the segment's recipe is damaged.
     async fn judge(&self, segment: u64, mut there: BytesMut) -> Result<(Found, Option<BytesMut>), WorkerError> {
         there.resize(there.len().next_multiple_of(GRAIN as usize), 0);
         let child = match self.tree.child(0, segment).await {
@@ -196,7 +188,7 @@ impl Comparison {
     }
 }
 
-/// Whether a segment has these entries.
+/// Whether a segment's bytes match these entries.
 fn is_like(ids: &IdKeys, entries: &[Entry], segment: &[u8]) -> bool {
     let mut rest = segment;
     entries.iter().all(|entry| {

@@ -1,9 +1,7 @@
-//! Restores the disks of a point side by side, so that a slow disk delays no other.
-//!
-//! It guarantees the following:
-//! 1. All targets are open before anything is written. So an unsuitable target is reported while everything is still as it was.
-//! 2. No disk is finished before all are written and durable. Only names are missing then, or the edges of disks in place, which takes a moment. So new
-//!    files appear together. After a failed or interrupted restore, the next try finds no files of the earlier one in its way.
+//! Restores the disks of a point concurrently, so that a slow disk delays no other. It guarantees:
+//! 1. All targets are open before anything is written. So an unsuitable target is reported before anything changes.
+//! 2. No disk is finished before all are written and durable. Finishing only names the files or writes the edges of in-place disks, which is quick.
+//!   So new files appear together, and a failed or interrupted restore leaves no files that block a retry.
 //! 3. When it returns an error, no more writes reach any disk, and no unfinished file is left.
 
 use std::path::PathBuf;
@@ -32,37 +30,28 @@ use crate::sink::{self, DiskSink};
 use crate::source::DiskFormat;
 use crate::unfinished::Unfinished;
 
-/// Disks of a point to restore.
 #[derive(Debug)]
 pub struct DisksRequest<'a> {
-    /// Their point.
     pub point: &'a Manifest,
-    /// Which, and where each goes.
     pub disks: &'a [Placed<'a>],
-    /// Where disks are noted that are written in place, until they are complete.
+    /// Lists in-place targets until they are complete.
     pub unfinished: &'a Unfinished,
-    /// What becomes of targets that are there.
     pub existing: Existing,
-    /// As for one disk. Without it a damaged disk is not finished, and the others are.
+    /// If false, a damaged disk is not finished, but the others are.
     pub allow_damage: bool,
-    /// As for one disk.
     pub merge_gap: u64,
-    /// Cores that open frames, of all disks together.
+    /// Cores that decode frames, for all disks together.
     pub cores: usize,
-    /// What is written to all disks together passes it.
+    /// Throttles the writes to all disks together.
     pub pace: Pace,
-    /// Numbers for people, of all disks together.
     pub progress: Arc<Progress>,
-    /// Stops it.
     pub cancel: CancellationToken,
 }
 
 /// Restores disks, [`DISKS_AT_ONCE`] at a time. The outcomes are in the order of the request.
+/// `judge` is called after each phase with the disk's name and result. An error from it ends the restore.
 ///
-/// `judge` hears the name of a disk with how far it came, each time that something was done for it. What it makes an error ends the restore.
-///
-/// # Errors
-/// The error of the first disk that failed. The others are stopped by then, after the system has finished its writes.
+/// The first disk's error is returned only after the others have stopped and their writes have completed.
 /// If several disks were being finished, some may be complete.
 pub async fn run_disks<E: From<WorkerError>>(
     reader: &Arc<VaultReader>,
@@ -75,7 +64,7 @@ pub async fn run_disks<E: From<WorkerError>>(
         () = request.cancel.cancelled() => Err(WorkerError::Interrupted.into()),
     };
     if restored.is_err() {
-        // Do this before anybody hears of the error. The next attempt, here or elsewhere, must not meet a late write of this one.
+        // Do this before reporting the error. The next attempt, here or elsewhere, must not race with a late write of this one.
         join_all(sinks.iter().map(|sink| sink.abandon())).await;
     }
     restored
@@ -84,12 +73,12 @@ pub async fn run_disks<E: From<WorkerError>>(
 /// A disk with its open target.
 struct Disk {
     request: RestoreRequest,
-    /// Of one that is restored in place.
+    /// Set for an in-place restore.
     in_place: Option<(Opened, Arc<Differences>)>,
 }
 
 impl Disk {
-    /// Whether the target has all of it already.
+    /// Whether the target already matches the point.
     fn is_there(&self) -> bool {
         let in_place = self.in_place.as_ref();
         in_place.is_some_and(|(opened, differences)| opened.is_same(differences))
@@ -120,7 +109,7 @@ async fn restore<E: From<WorkerError>>(
                     sink
                 })
             }
-            // ◆ A device has no name that a complete disk could take. So it is guarded, too, and cannot boot before it is complete.
+            // ◆ A device cannot be renamed into place when complete. So it is guarded too, and cannot boot before it is complete.
             Existing::Overwrite if is_raw_device(placed) => in_place::open(
                 placed,
                 (&reader.vault().ids, request.point, request.unfinished),
@@ -193,7 +182,7 @@ fn is_raw_device(placed: &Placed<'_>) -> bool {
     placed.target.format == DiskFormat::Raw && sink::is_device(&placed.target.path)
 }
 
-/// Finds what differs of each disk, and lets a disk be written itself where there is no room for all that differs.
+/// Compares each disk. If the free space does not cover a clone's differences, switches to writing the disk directly.
 async fn compare<E: From<WorkerError>>(
     reader: &Arc<VaultReader>,
     request: &DisksRequest<'_>,
@@ -239,7 +228,7 @@ async fn compare<E: From<WorkerError>>(
     Ok(())
 }
 
-/// Whoever looks for unfinished disks finds none of these.
+/// Removes completed disks from the list of unfinished disks.
 async fn forget(request: &DisksRequest<'_>, outcomes: &[RestoreOutcome]) {
     let complete = request.disks.iter().zip(outcomes);
     let complete = complete.filter(|(_, outcome)| outcome.damage.is_empty() || request.allow_damage);

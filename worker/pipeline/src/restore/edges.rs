@@ -1,11 +1,11 @@
-//! The edges of a disk, which are written last when it is restored in place. Pure.
+//! The edges (head and tail) of a disk, which an in-place restore writes last. Pure.
 
 use bytes::Bytes;
 
 use crate::extent::Extent;
 use crate::unfinished::{HEAD, SECTOR, TAIL};
 
-/// What the edges of a disk are to hold.
+/// Buffers the final content of a disk's edges.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Edges {
     head: Vec<u8>,
@@ -14,7 +14,7 @@ pub(super) struct Edges {
 }
 
 impl Edges {
-    /// Zeros, for a disk of so many bytes: none where they would be all of it.
+    /// Zeroed edges for a disk of `size` bytes, or `None` if the disk is too small.
     pub(super) fn blank(size: u64) -> Option<Self> {
         if size < 2 * (HEAD + TAIL) {
             return None;
@@ -27,7 +27,6 @@ impl Edges {
         })
     }
 
-    /// The extents of the disk that they are.
     pub(super) fn extents(&self) -> [Extent; 2] {
         let length = |part: &[u8]| part.len() as u64;
         [
@@ -42,13 +41,13 @@ impl Edges {
         ]
     }
 
-    /// All bytes, as they are kept in a home.
+    /// Head and tail, as a home saves them.
     #[cfg(test)]
     fn bytes(&self) -> Vec<u8> {
         [self.head.as_slice(), &self.tail].concat()
     }
 
-    /// Takes what a home has kept; false: that is of a disk of another size.
+    /// Loads saved edges. Returns false if they belong to a disk of another size.
     pub(super) fn fill(&mut self, bytes: &[u8]) -> bool {
         let fits = bytes.len() == self.head.len() + self.tail.len();
         if fits {
@@ -63,12 +62,12 @@ impl Edges {
         [(0, &mut self.head), (self.tail_at, &mut self.tail)]
     }
 
-    /// What lies between them of an extent; it may be empty.
+    /// The part of an extent between the edges. It may be empty.
     fn between(&self, extent: Extent) -> Extent {
         extent.clip(Extent::between(self.head.len() as u64, self.tail_at))
     }
 
-    /// Takes what falls on them of a write. Returns the rest, which goes to the disk.
+    /// Buffers the part of a write that overlaps the edges. Returns the rest, which goes to the disk.
     pub(super) fn write(&mut self, offset: u64, data: &Bytes) -> Option<(u64, Bytes)> {
         let all = Extent {
             offset,
@@ -104,7 +103,7 @@ impl Edges {
         self.between(extent)
     }
 
-    /// Puts them over what was read from the disk at an offset.
+    /// Overlays the edges on data that was read from the disk at `offset`.
     pub(super) fn show(&mut self, offset: u64, buffer: &mut [u8]) {
         let all = Extent {
             offset,
@@ -123,7 +122,7 @@ impl Edges {
         }
     }
 
-    /// What is written at the end, in this order. The first sector comes last, by itself: until then, the disk is marked.
+    /// The final writes, in order. The first sector is written last and separately, because it holds the mark.
     pub(super) fn last_writes(&self) -> ([(u64, Bytes); 2], (u64, Bytes)) {
         let head = Bytes::copy_from_slice(&self.head);
         (
@@ -143,7 +142,7 @@ mod tests {
 
     const SIZE: u64 = 1 << 20;
 
-    /// What a disk shows on which `edges` lie.
+    /// The content of a disk with `edges` overlaid.
     fn shown(edges: &mut Edges, disk: &[u8]) -> Vec<u8> {
         let mut shown = disk.to_vec();
         edges.show(0, &mut shown);

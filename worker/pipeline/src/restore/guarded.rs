@@ -1,16 +1,16 @@
-//! A disk that is restored in place. While it is neither what it was nor what it is to be, it cannot boot, and no backup takes it.
+//! Guards a disk during an in-place restore. While it mixes old and new data, it cannot boot, and backups refuse it.
 //!
 //! ◆ Each step is durable before the next one begins:
-//! 1. the list of unfinished disks gets the disk, with its edges as they are;
-//! 2. the first sector gets the mark ([`crate::unfinished`]), and the rest of the edges become zeros;
-//! 3. everything else is written;
-//! 4. the edges are written, but for the first sector;
-//! 5. the first sector is written, and the disk leaves the list.
+//! 1. Add the disk to the list of unfinished disks, with its original edges.
+//! 2. Write the mark ([`crate::unfinished`]) to the first sector, and zero the rest of the edges.
+//! 3. Write everything else.
+//! 4. Write the edges, except the first sector.
+//! 5. Write the first sector, and remove the disk from the list.
 //!
-//! A sector is written whole or not at all. So between any two writes the disk is as it was, or marked, or complete. A disk that does not differ is never marked.
+//! Sector writes are atomic. So between any two writes the disk is unchanged, marked, or complete. A disk that does not differ is never marked.
 //!
-//! Whoever was killed in step 2 or 4 has left a marked disk with a part of its edges. So the next restore blanks them again before it writes anything else: only a disk with
-//! blank edges is ever a mixture.
+//! A crash in step 2 or 4 leaves a marked disk with partial edges. So the next restore zeroes them again before any other write.
+//! Only a disk with zeroed edges ever mixes old and new data.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -25,7 +25,7 @@ use crate::sink::{DiskSink, SinkError};
 use crate::source::buffer;
 use crate::unfinished::{Entry, Mark, SECTOR, Unfinished};
 
-/// Which disk is restored, for people.
+/// The disk's entry for the list of unfinished disks.
 #[derive(Debug, Clone)]
 pub(super) struct Note {
     pub(super) entry: Entry,
@@ -35,11 +35,11 @@ pub(super) struct Note {
 enum State {
     /// Nothing was written yet.
     Untouched,
-    /// An earlier restore has marked it. Its edges are here, and nothing was written since.
+    /// An earlier restore marked the disk, and nothing was written since. Holds the edges.
     Found(Mutex<Edges>),
-    /// It is marked, its edges are blank, and they are here.
+    /// The disk is marked, and its edges are zeroed and buffered here.
     Marked(Mutex<Edges>),
-    /// It could not be marked, or its edges are not blank. Nothing is written any more.
+    /// Marking or zeroing the edges failed. All further writes are refused.
     Failed,
 }
 
@@ -55,12 +55,12 @@ impl State {
 struct Guarded {
     inner: Arc<dyn DiskSink>,
     note: Note,
-    /// Whoever reads holds it, and waits while the edges leave the disk.
+    /// Reads hold this lock, so they wait while the edges are being zeroed.
     state: RwLock<State>,
 }
 
-/// Guards a disk that is there, and says whether it is marked already. A clone takes the disk's place when it is complete, and needs no mark; but what it was made of may
-/// have one.
+/// Guards an existing disk, and returns whether it is already marked.
+/// A clone needs no mark, because it replaces the disk only when complete. But it may inherit one from its original.
 pub(super) async fn guarded(
     inner: Arc<dyn DiskSink>,
     note: Note,
@@ -75,12 +75,12 @@ pub(super) async fn guarded(
         None => State::Untouched,
         Some(mark) => {
             let list = note.list.clone();
-            // Of a disk that another home has begun, the edges are lost. They are fetched like all that differs.
+            // If another home began the restore, the saved edges are missing. They are then fetched like any other difference.
             if let Some(kept) = blocking(move || list.edges(&mark)).await {
                 edges.fill(&kept);
             }
             match is_clone {
-                // Nobody sees it before it is complete.
+                // The clone is invisible until it is complete.
                 true => State::Marked(Mutex::new(edges)),
                 false => State::Found(Mutex::new(edges)),
             }
@@ -96,7 +96,7 @@ pub(super) async fn guarded(
 }
 
 impl Guarded {
-    /// Marks the disk and blanks its edges, unless that is done.
+    /// Marks the disk and zeroes its edges, unless that is done.
     async fn begin(&self) -> Result<(), SinkError> {
         if let State::Marked(_) = &*self.state.read().await {
             return Ok(());
@@ -123,7 +123,7 @@ impl Guarded {
         SinkError::Finished(self.note.entry.path.clone().into())
     }
 
-    /// Writes the mark. Returns the edges as they were.
+    /// Writes the mark. Returns the original edges.
     async fn mark(&self) -> Result<Edges, SinkError> {
         let mut edges = Edges::blank(self.size()).expect("a smaller disk is not guarded");
         let [head, tail] = edges.extents();
@@ -133,7 +133,7 @@ impl Guarded {
         let note = self.note.clone();
         let noted = blocking(move || note.list.enter(&note.entry, &kept)).await;
         if let Err(error) = noted {
-            // The disk itself says what it is.
+            // The mark on the disk is authoritative, so continue.
             tracing::warn!(%error, "could not note the disk as unfinished");
         }
         self.inner.write(0, vec![self.note.entry.mark.sector()]).await?;
@@ -141,13 +141,13 @@ impl Guarded {
         Ok(edges)
     }
 
-    /// The edges of a disk that was begun.
+    /// Calls `act` on the buffered edges, if the disk is marked.
     async fn with_edges<T>(&self, act: impl FnOnce(&mut Edges) -> T) -> Option<T> {
         self.state.read().await.edges().map(|edges| act(&mut lock(edges)))
     }
 }
 
-/// Leaves out of runs what the edges take.
+/// Buffers the parts of `runs` that overlap the edges, and returns the rest.
 fn take(edges: &mut Edges, runs: Vec<(u64, Vec<Bytes>)>) -> Vec<(u64, Vec<Bytes>)> {
     let mut rest: Vec<(u64, Vec<Bytes>)> = Vec::with_capacity(runs.len());
     for (mut offset, data) in runs {
@@ -358,7 +358,7 @@ mod tests {
         sink.finish().await
     }
 
-    /// Restores until the power fails, for each write at which it can. What was written and not synced is on the disk then, or not.
+    /// Cuts the power at each possible write of a restore. Unsynced writes either reach the disk or are lost.
     async fn whenever_the_power_fails(old: &[u8], new: &[u8], home: &std::path::Path) -> Vec<Vec<u8>> {
         let mut found: Vec<Vec<u8>> = Vec::new();
         for writes in 0.. {
@@ -417,7 +417,7 @@ mod tests {
     async fn a_disk_that_does_not_differ_is_never_marked() {
         let home = tempfile::tempdir().unwrap();
         let old = vec![7; SIZE];
-        // The sync at the end is all that it takes.
+        // Only the final sync is needed.
         let disk = Disk::with(&old, 2);
         restore(&disk, &old, home.path()).await.unwrap();
         assert!(*lock(&disk.durable) == old && Unfinished::of(home.path()).all().is_empty());

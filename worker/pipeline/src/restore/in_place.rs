@@ -1,7 +1,7 @@
-//! Restores in place: opens what is there, compares it, and chooses how each disk is written.
+//! In-place restore: opens the existing disks, compares them, and chooses how to write each.
 //!
-//! Where the file system can clone a file, and has room for all that differs, a clone is written. It takes the disk's place when it is complete, and the disk is whole until
-//! then. Elsewhere the disk itself is written, under guard ([`super::guarded`]).
+//! If the file system supports reflinks and has space for all differences, a clone is written. It replaces the intact disk when complete.
+//! Otherwise the disk is written directly, under guard ([`super::guarded`]).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,20 +23,19 @@ use crate::error::WorkerError;
 use crate::sink::{self, DiskSink, SinkError};
 use crate::unfinished::{Entry, Mark, Unfinished};
 
-/// A disk that is there, opened.
+/// An open in-place target.
 pub(super) struct Opened {
     pub(super) sink: Arc<dyn DiskSink>,
     pub(super) is_clone: bool,
-    /// An earlier restore has begun it.
+    /// An earlier restore left it unfinished.
     is_marked: bool,
 }
 
-/// How a disk is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
-    /// A clone, if there can be one.
+    /// Write a clone, if possible.
     Beside,
-    /// What is there.
+    /// Write the disk directly.
     Itself,
 }
 
@@ -82,9 +81,9 @@ impl Opened {
     }
 }
 
-/// Leaves a disk that has all already. A clone of it takes nobody's place.
+/// Finishes a disk that already matches the point, and discards any clone of it.
 ///
-/// ◆ An earlier restore may have been killed right after its last write, which is in the system's memory alone. So the disk is made durable.
+/// ◆ An earlier restore may have been killed right after its last write, which is then only in the page cache. So the disk is synced.
 pub(super) async fn leave(placed: &Placed<'_>, sink: &dyn DiskSink) -> Result<(), WorkerError> {
     sink.abandon().await;
     let path = placed.target.path.clone();
@@ -95,12 +94,12 @@ pub(super) async fn leave(placed: &Placed<'_>, sink: &dyn DiskSink) -> Result<()
     })
 }
 
-/// Room that clones were promised, by file system.
+/// Bytes reserved for clones, by file system.
 #[derive(Debug, Default)]
 pub(super) struct Promised(BTreeMap<u64, u64>);
 
 impl Promised {
-    /// Whether the file system has room for all that differs of one more disk, so many bytes.
+    /// Reserves `bytes` for one more clone. Returns false if the file system lacks the space.
     pub(super) async fn takes(&mut self, path: &Path, bytes: u64) -> bool {
         let path = path.to_owned();
         let device = std::fs::metadata(&path).map_or(0, |found| found.dev());
@@ -114,7 +113,7 @@ impl Promised {
     }
 }
 
-/// Compares a disk again that was opened otherwise. Its progress was counted before.
+/// Compares a reopened disk again, without counting its progress twice.
 pub(super) async fn compare_again(
     reader: &Arc<VaultReader>,
     disk: &RestoreRequest,

@@ -2,10 +2,10 @@
 
 use super::Damage;
 
-/// Ranges that are kept. If there are more, a range grows over the healthy data between it and the new one.
+/// Most ranges kept. Beyond this, a new range is merged with its neighbour, including the intact data between them.
 const RANGES_MAX: usize = 10_000;
 
-/// Adds a range to those that are known. They stay in the order of the disk, and neighbours with the same reason become one.
+/// Adds a range. Ranges stay in disk order, and adjacent ones with the same reason are merged.
 pub(super) fn add(known: &mut Vec<Damage>, new: Damage) {
     let at = known.partition_point(|range| range.offset <= new.offset);
     known.insert(at, new);
@@ -27,7 +27,7 @@ fn join_if_alike(known: &mut Vec<Damage>, at: usize) {
     }
 }
 
-/// Lets a range cover the next one, too.
+/// Merges the range at `at` with the next one.
 fn join(known: &mut Vec<Damage>, at: usize) {
     let next = known.remove(at + 1);
     let first = &mut known[at];

@@ -1,4 +1,4 @@
-//! Says what a restore would do, before it begins. Reads the recipes of the disks and looks at the targets, and writes nothing.
+//! Previews a restore. Reads the recipes and inspects the targets, and writes nothing.
 
 use std::fs::File;
 use std::ops::Range;
@@ -24,19 +24,16 @@ use crate::error::WorkerError;
 use crate::sink::{self, SinkError};
 use crate::source::in_use;
 
-/// How long recipes are read. Of larger disks, the rest is estimated.
+/// Time budget for reading recipes. The rest of a larger disk is extrapolated.
 const READS_MAX: Duration = Duration::from_secs(12);
-/// How long disks that are there are compared. Of larger ones, the rest is estimated.
+/// Time budget for comparing existing targets. The rest is extrapolated.
 const COMPARES_MAX: Duration = Duration::from_secs(5);
 
-/// Two of the ways in which a disk is written: [`DiskPlan`] has all.
+/// Two of the write modes that [`DiskPlan`] lists.
 const CLONE: &str = "clone";
 const IN_PLACE: &str = "in place";
 
-/// What a restore of these disks to `to` would do.
-///
-/// # Errors
-/// Those of the vault: a point that cannot be read has no plan.
+/// Previews a restore of these disks to `to`. Fails if the point is unreadable.
 pub async fn outlook(
     reader: &Arc<VaultReader>,
     point: &Manifest,
@@ -86,7 +83,7 @@ pub async fn outlook(
         if existing == Existing::InPlace && placed.exists && plan.refused.is_empty() {
             let until = Instant::now() + COMPARES_MAX.saturating_sub(comparing);
             let found = Box::pin(sample(reader, placed, until)).await.unwrap_or_else(|error| {
-                // Whoever restores it says why.
+                // The restore itself reports the error.
                 tracing::debug!(error = chain(&error), "could not compare a disk for a plan");
                 Sample::default()
             });
@@ -94,7 +91,7 @@ pub async fn outlook(
             reading += leave_out(&mut plan, &mut disk, found, root.segments());
             let differ = differing(found, root.segments());
             if disk.way == CLONE && !promised.takes(&placed.target.path, differ).await {
-                // As the restore decides, too.
+                // The restore uses the same fallback.
                 disk.way = String::from(IN_PLACE);
             }
         }
@@ -115,7 +112,7 @@ pub async fn outlook(
     Ok(plan)
 }
 
-/// Takes from a plan what the target has already, as far as some of its segments tell. Returns how long all of them take to compare.
+/// Scales a plan down to the sampled share of differing segments. Returns the estimated time to compare the whole disk.
 fn leave_out(plan: &mut RestorePlan, disk: &mut DiskPlan, found: Sample, segments: u64) -> Duration {
     if found.seen == 0 {
         return Duration::ZERO;
@@ -134,7 +131,7 @@ fn leave_out(plan: &mut RestorePlan, disk: &mut DiskPlan, found: Sample, segment
     found.took.mul_f64(segments as f64 / found.seen as f64)
 }
 
-/// About how many bytes of a disk differ, as a restore counts them. All do if none were compared.
+/// Estimates the differing bytes, as a restore counts them. Without a sample, all bytes differ.
 fn differing(found: Sample, segments: u64) -> u64 {
     let differ = match found.seen {
         0 => segments,
@@ -143,7 +140,7 @@ fn differing(found: Sample, segments: u64) -> u64 {
     differ * SEGMENT
 }
 
-/// A number of the whole disk by that of its part.
+/// Extrapolates `part` from `seen` segments to `of` segments.
 fn scaled(part: u64, of: u64, seen: u64) -> u64 {
     let all = u128::from(part) * u128::from(of) / u128::from(seen.max(1));
     u64::try_from(all).unwrap_or(u64::MAX)
@@ -159,7 +156,7 @@ fn note_refusal(plan: &mut RestorePlan, error: Option<WorkerError>) {
     }
 }
 
-/// Looks at a target: how it would be written, who uses it, and what is free there.
+/// Inspects a target: its write mode, whether it is in use, and the free space.
 async fn look(plan: &mut RestorePlan, disk: &mut DiskPlan, placed: &Placed<'_>, existing: Existing) {
     let (path, format, exists) = (placed.target.path.clone(), placed.target.format, placed.exists);
     let (way, user, free) = blocking(move || {
@@ -198,7 +195,7 @@ async fn look(plan: &mut RestorePlan, disk: &mut DiskPlan, placed: &Placed<'_>, 
     note_refusal(plan, error.map(|source| WorkerError::sink(&disk.name, source)));
 }
 
-/// Bytes a second, as some requests of the restore come now. None if there are none, or they fail: then the restore says why.
+/// Measures bytes per second with the restore's first requests. `None` if there are none, or they fail; the restore reports that error.
 async fn rate(reader: &Arc<VaultReader>, first: Vec<(PackId, Range<u64>)>) -> Option<u64> {
     let begun = Instant::now();
     let reads = first.into_iter().map(|(pack, range)| async move {

@@ -35,14 +35,11 @@ use crate::sink::SinkError;
 
 /// Segments whose nodes are read at once: 16 GiB.
 const SEGMENTS_AT_ONCE: u64 = 4096;
-/// Room for a frame's table of lengths.
+/// Space for a frame's table of lengths.
 const FRAME_TABLE: usize = 4096;
 
-/// Restores a disk.
-///
-/// # Errors
-/// By cause. Damage that no other copy repairs is in the outcome. Without `allow_damage` the sink is not finished then,
-/// so a new target never looks complete.
+/// Restores a disk. Damage that no other copy repairs is reported in the outcome.
+/// Without `allow_damage` the sink is then not finished, so a new target never looks complete.
 pub async fn run(reader: &Arc<VaultReader>, request: RestoreRequest) -> Result<RestoreOutcome, WorkerError> {
     request.progress.set_total(request.root.size);
     let cores = Arc::new(Cores::new(request.cores)?);
@@ -60,44 +57,41 @@ pub async fn run(reader: &Arc<VaultReader>, request: RestoreRequest) -> Result<R
 /// A part of a pack in memory.
 struct Part {
     keys: Arc<PackKeys>,
-    /// Where it begins in its pack.
+    /// The offset in the pack.
     start: u64,
     bytes: Bytes,
-    /// Its share of the bytes that may be fetched and not yet opened.
+    /// Its share of the budget for fetched, undecoded bytes.
     _room: OwnedSemaphorePermit,
 }
 
-/// Frames that are opened and written together.
+/// Frames that are decoded and written together.
 struct Group {
     part: Arc<Part>,
     frames: Vec<FrameRead>,
 }
 
-/// The result of a request.
 enum Fetched {
-    /// These are left to write.
+    /// Groups that remain to be written.
     Groups(Vec<Group>),
-    /// The pack of these frames is not there.
+    /// The pack of these frames is missing.
     Missed(Vec<FrameRead>),
 }
 
 struct Job {
     reader: Arc<VaultReader>,
     request: RestoreRequest,
-    /// Of a target that was compared: what to look at.
+    /// If the target was compared, the segments to restore.
     known: Option<Arc<Differences>>,
     outcome: Mutex<RestoreOutcome>,
     cores: Arc<Cores>,
     share: Share,
-    /// Opened frames: so many for each group in work.
+    /// Buffers for decoded frames, a fixed number per group in flight.
     plain_buffers: Arc<Pool<Vec<u8>>>,
     flight: Arc<Semaphore>,
 }
 
-/// Writes all of a disk that can be had, and does not finish it. Its size is in the progress' total already. With `known` differences of a target, nothing else is looked at.
-///
-/// # Errors
-/// As for [`run`]. When the future is dropped, or has failed, writes may be on their way to the sink until that is abandoned.
+/// Writes all readable data of a disk, or only the `known` differences, without finishing it. The progress total must already include its size.
+/// After an error or a drop of the future, writes may still reach the sink until it is abandoned.
 pub(super) async fn write(
     reader: &Arc<VaultReader>,
     request: &RestoreRequest,
@@ -130,7 +124,7 @@ pub(super) async fn write(
         let job = Arc::clone(&job);
         spawn(async move { job.fetch_or_find(read).await })
     });
-    // All cores open the part that came first. So its memory is soon free for the next request, and the line stays busy.
+    // All cores decode the part that arrived first. So its memory is soon free for the next request, and the network stays busy.
     let groups = fetched
         .buffer_unordered(share.reads)
         .map_ok(|groups| stream::iter(groups).map(Ok::<_, WorkerError>));
@@ -172,7 +166,7 @@ impl RestoreRequest {
     }
 }
 
-/// Begins work in a task, which ends if the returned future is dropped.
+/// Spawns a task that is aborted if the returned future is dropped.
 fn spawn<T: Send + 'static>(
     work: impl Future<Output = Result<T, WorkerError>> + Send + 'static,
 ) -> impl Future<Output = Result<T, WorkerError>> + Send {
@@ -190,18 +184,18 @@ pub async fn preview(
     Ok(measured.preview)
 }
 
-/// What a look through a recipe has found.
+/// The result of scanning a recipe.
 #[derive(Debug, Default)]
 pub(super) struct Measured {
-    /// Of all of the disk, if all was looked at. Else of the part before the end.
+    /// Covers only the scanned segments.
     pub(super) preview: RestorePreview,
-    /// Segments that were looked at.
+    /// The number of segments scanned.
     pub(super) segments: u64,
-    /// The first requests: so much of which packs.
+    /// The byte ranges of the first requests.
     pub(super) first: Vec<(PackId, Range<u64>)>,
 }
 
-/// As [`preview`], and stops at a moment, if one is given.
+/// As [`preview`], with an optional deadline.
 pub(super) async fn measure(
     reader: &Arc<VaultReader>,
     root: tresor_storage::recipe::Root,
@@ -251,7 +245,7 @@ pub(super) async fn measure(
     Ok(measured)
 }
 
-/// Leads to where chunks are now, if something of their packs is known to have been moved.
+/// Updates the hints of chunks that garbage collection is known to have moved.
 async fn lead_on(reader: &VaultReader, wants: &mut [Want]) -> Result<(), Error> {
     let moves = reader.moves();
     if wants.iter().any(|want| moves.has_moved(want.hint.pack)) {
@@ -298,10 +292,10 @@ impl Job {
         let root = self.request.root;
         let source: Arc<dyn NodeSource> = Arc::clone(&self.reader) as _;
         let tree = Tree::new(root, self.reader.vault().ids.clone(), source);
-        // What was moved is fetched where it is now. Asking for the packs that went would cost a request for each frame.
+        // Load the moves first. Trying the deleted packs would cost a request for each frame.
         self.reader.moves().list().await;
         let mut wants: Vec<Want> = Vec::new();
-        // A look at every segment reads one node after the other. Short steps let the writing begin soon then.
+        // Visiting every segment reads the nodes sequentially. Short steps then let writing start early.
         let step = match self.looks_at_every_segment() {
             true => NODE_CHILDREN as u64,
             false => SEGMENTS_AT_ONCE,
@@ -342,7 +336,7 @@ impl Job {
         Ok(())
     }
 
-    /// Sends a window of reads. Returns whether somebody takes them. Nobody does if the restore has failed, and then the restore says why.
+    /// Sends a window of reads. Returns false if the receiver is gone, because the restore has failed with its own error.
     async fn send(&self, planned: &mpsc::Sender<Vec<PackRead>>, mut wants: Vec<Want>) -> Result<bool, WorkerError> {
         lead_on(&self.reader, &mut wants).await?;
         let reads = plan_reads(&wants, self.request.merge_gap);
@@ -354,7 +348,7 @@ impl Job {
         self.request.in_place || !self.request.sink.is_zeroed()
     }
 
-    /// The segments to look at, with their leaves; damage above them is noted for all that is below.
+    /// The segments to visit, with their leaves. A damaged upper node marks all segments below it as damaged.
     async fn present(&self, tree: &Tree, segments: Range<u64>) -> Result<Vec<(u64, Option<Child>)>, WorkerError> {
         let size = self.request.root.size;
         let every = self.looks_at_every_segment();
@@ -385,7 +379,7 @@ impl Job {
         Ok(found)
     }
 
-    /// Damage is noted; anything else is an error.
+    /// Records damage in the outcome, and returns any other error.
     fn note(&self, error: Error, offset: u64, length: u64) -> Result<(), WorkerError> {
         if matches!(error.kind(), Kind::Missing | Kind::Corrupt) {
             let why = chain(&error);
@@ -395,7 +389,7 @@ impl Job {
         Err(error.into())
     }
 
-    /// Which parts of a segment to fetch. Makes its holes, and leaves out what the target has already.
+    /// The chunks of a segment to fetch. Zeroes its holes, and skips chunks that the target already has.
     async fn segment_wants(&self, tree: &Tree, segment: u64, child: Option<Child>) -> Result<Vec<Want>, WorkerError> {
         let length = (self.request.root.size - segment * SEGMENT).min(SEGMENT);
         let leaf = match child {
@@ -460,14 +454,14 @@ impl Job {
         Ok(())
     }
 
-    /// Fetches frames, and returns them for writing. If their pack is not there, this finds and writes their chunks itself.
+    /// Fetches frames, and returns them for writing. If their pack is missing, this locates and writes their chunks itself.
     async fn fetch_or_find(&self, read: PackRead) -> Result<Vec<Group>, WorkerError> {
         let pack = read.pack;
         let mut missed = match self.fetch(read).await? {
             Fetched::Groups(groups) => return Ok(groups),
             Fetched::Missed(frames) => frames,
         };
-        // Perhaps a cycle has let the pack go since the restore began.
+        // Garbage collection may have deleted the pack since the restore began.
         let mut wants: Vec<Want> = missed.iter().flat_map(|frame| &frame.wants).copied().collect();
         let places = match self.reader.moves().resolve_missed(pack, &hints_of(&wants)).await {
             Err(error) if error.is_lost() || error.is_unseen() => None,
@@ -478,7 +472,7 @@ impl Job {
             missed.clear();
             for read in plan_reads(&wants, self.request.merge_gap) {
                 match self.fetch(read).await? {
-                    // The next read may need the room that these groups hold, so they are written here.
+                    // The next read may need the memory that these groups hold, so write them here.
                     Fetched::Groups(groups) => {
                         for group in groups {
                             self.open_and_write(group).await?;
@@ -504,7 +498,7 @@ impl Job {
         drop(fetching);
         let (keys, bytes) = match fetched {
             Ok(fetched) => fetched,
-            // Perhaps a cycle has moved it, also if a store that is away does not say so.
+            // Garbage collection may have moved the data, even if an unreachable store cannot confirm that the pack is gone.
             Err(error) if error.is_missing() || error.is_unseen() => return Ok(Fetched::Missed(read.frames)),
             Err(error) if error.is_lost() => {
                 // Perhaps only one of these frames is damaged, so try each of them.
@@ -533,7 +527,7 @@ impl Job {
         Ok(Fetched::Groups(groups.collect()))
     }
 
-    /// Opens frames, checks what is wanted of them, and writes it.
+    /// Decodes frames, then verifies and writes the wanted chunks.
     async fn open_and_write(&self, Group { part, frames }: Group) -> Result<(), WorkerError> {
         let (reader, buffers) = (Arc::clone(&self.reader), Arc::clone(&self.plain_buffers));
         let opened = self.cores.run(move || {
@@ -559,7 +553,7 @@ impl Job {
         Ok(())
     }
 
-    /// The slow way: fetches each chunk of a frame separately, wherever it is. What is missing then is damage.
+    /// The slow path: fetches each chunk of a frame separately, from any copy. Records the missing ones as damage.
     async fn write_frame_alone(&self, frame: &FrameRead) -> Result<(), WorkerError> {
         for want in &frame.wants {
             match self.chunk(want).await {
@@ -579,9 +573,8 @@ impl Job {
         Ok(())
     }
 
-    /// Reads a chunk, wherever it is.
-    ///
-    /// It may be damaged where it was moved, and still be whole where the recipe says: some stores lock packs for a time, and packs go a while after the move.
+    /// Reads a chunk from any copy. A moved copy may be damaged while the original at the recipe's hint is intact.
+    /// The original may still exist, because deletion follows the move with a delay, and some stores lock packs for a time.
     async fn chunk(&self, want: &Want) -> Result<Bytes, Error> {
         let error = match self.reader.chunk(want.id, want.hint).await {
             Err(error) if error.is_lost() || error.is_unseen() => error,
@@ -594,7 +587,7 @@ impl Job {
         }
     }
 
-    /// Where the recipe says that a chunk is. This reads its leaf again, because a place more for each chunk would take too much memory.
+    /// Rereads a chunk's original hint from its leaf. Keeping a second location for each chunk would take too much memory.
     async fn recipe_hint(&self, want: &Want) -> Result<Option<Location>, Error> {
         let source: Arc<dyn NodeSource> = Arc::clone(&self.reader) as _;
         let tree = Tree::new(self.request.root, self.reader.vault().ids.clone(), source);
@@ -605,12 +598,12 @@ impl Job {
         Ok(found.map(|found| found.hint))
     }
 
-    /// A want's bytes on the disk: fewer at its end.
+    /// A chunk's length on the disk, clipped at the disk's end.
     fn length_of(&self, want: &Want) -> u64 {
         want.bytes().min(self.request.root.size - want.offset)
     }
 
-    /// Writes checked chunks, neighbours together.
+    /// Writes verified chunks, and coalesces adjacent ones.
     async fn write(&self, mut writes: Vec<(u64, Bytes)>) -> Result<(), WorkerError> {
         writes.sort_by_key(|(offset, _)| *offset);
         let size = self.request.root.size;
@@ -659,7 +652,7 @@ fn holes_of(segment: u64, length: u64, entries: &[Entry]) -> Vec<Extent> {
     holes
 }
 
-/// Takes every wanted chunk from a frame, and checks its name. If one is wrong, the whole frame fails, and its chunks are then tried one by one.
+/// Extracts the wanted chunks from a frame, and verifies their ids. One mismatch fails the frame, whose chunks are then tried one by one.
 fn check_wants(reader: &VaultReader, pieces: &Pieces, frame: &FrameRead) -> Result<Vec<(u64, Bytes)>, Error> {
     let mut writes = Vec::with_capacity(frame.wants.len());
     let mut checked: Option<(Location, Bytes)> = None;

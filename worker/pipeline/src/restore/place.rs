@@ -15,19 +15,17 @@ use crate::error::WorkerError;
 use crate::sink::{self, DiskSink, SinkError, SinkSpec};
 use crate::source::{DiskFormat, Likeness, other_by_name};
 
-/// What becomes of a target that is there.
+/// What to do with an existing target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Existing {
-    /// It is left, and the restore refused.
     Refuse,
-    /// It is replaced.
     Overwrite,
-    /// It is compared, and only what differs is written. It must be there.
+    /// Write only the differences. The target must exist.
     InPlace,
 }
 
 impl Existing {
-    /// From two switches of which one at most is set.
+    /// Converts two mutually exclusive flags.
     pub fn of(overwrite: bool, in_place: bool) -> Self {
         match (overwrite, in_place) {
             (_, true) => Self::InPlace,
@@ -37,23 +35,17 @@ impl Existing {
     }
 }
 
-/// A disk and where it goes.
+/// A disk with its target.
 #[derive(Debug)]
 pub struct Placed<'a> {
-    /// The disk.
     pub disk: &'a ManifestDisk,
-    /// Where it goes.
     pub target: Target,
-    /// Whether something is there.
     pub exists: bool,
-    /// What a file of this name would be taken for, where no format is given and the name chooses none: see [`refuse_wrong_names`].
+    /// The format that the file name suggests, if none is given and the name selects none. See [`refuse_wrong_names`].
     pub promises: Option<&'static str>,
 }
 
-/// The disks so named, each once, in the point's order; all when none is named.
-///
-/// # Errors
-/// [`VaultError::NotThere`], with the disks that there are.
+/// The named disks, each once and in the point's order, or all if none is named. Fails with [`VaultError::NotThere`] for an unknown name.
 pub fn choose_disks<'a>(manifest: &'a Manifest, names: &[String]) -> Result<Vec<&'a ManifestDisk>> {
     for name in names {
         if !manifest.disks.iter().any(|disk| disk.name == *name) {
@@ -70,7 +62,7 @@ pub fn choose_disks<'a>(manifest: &'a Manifest, names: &[String]) -> Result<Vec<
         .collect())
 }
 
-/// Decides where each disk goes. Looks at what is there, and changes nothing.
+/// Chooses the target of each disk. Inspects the file system, and changes nothing.
 pub fn place_disks<'a>(disks: Vec<&'a ManifestDisk>, to: &Path, format: Option<DiskFormat>) -> Vec<Placed<'a>> {
     let there = if to.is_dir() { There::Folder } else { There::Other };
     let names: Vec<&str> = disks.iter().map(|disk| disk.name.as_str()).collect();
@@ -92,11 +84,8 @@ pub fn place_disks<'a>(disks: Vec<&'a ManifestDisk>, to: &Path, format: Option<D
     disks.into_iter().zip(targets).map(place).collect()
 }
 
-/// Refuses names that promise what a disk is not, where no format is given. A file that was stored as it is, because nobody said what is in it, comes back
-/// under such a name as it was.
-///
-/// # Errors
-/// [`SinkError::OtherFormat`]; those of the vault.
+/// Refuses, with [`SinkError::OtherFormat`], a target name that suggests the wrong format when none is given.
+/// An image file that was backed up byte for byte, for lack of a declared format, may be restored under such a name.
 pub async fn refuse_wrong_names(reader: &Arc<VaultReader>, placed: &[Placed<'_>]) -> Result<(), WorkerError> {
     for placed in placed {
         let Some(what) = placed.promises else { continue };
@@ -111,7 +100,7 @@ pub async fn refuse_wrong_names(reader: &Arc<VaultReader>, placed: &[Placed<'_>]
     Ok(())
 }
 
-/// The first bytes of a disk, some thousand at least unless it is smaller; none where it begins with a hole.
+/// The first chunk of a disk: a few thousand bytes or more, unless the disk is smaller. Empty if the disk begins with a hole.
 async fn first_bytes(reader: &Arc<VaultReader>, root: Root) -> Result<Bytes> {
     let source: Arc<dyn NodeSource> = Arc::clone(reader) as _;
     let leaf = Tree::new(root, reader.vault().ids.clone(), source).leaf(0).await?;
@@ -121,10 +110,7 @@ async fn first_bytes(reader: &Arc<VaultReader>, root: Root) -> Result<Bytes> {
     }
 }
 
-/// Refuses, before anything is touched, what cannot be.
-///
-/// # Errors
-/// [`SinkError::Exists`] or [`SinkError::Missing`], for the first disk of which that is so.
+/// Fails with [`SinkError::Exists`] or [`SinkError::Missing`] for the first target that conflicts with `existing`. Changes nothing.
 pub fn refuse_wrong_targets(placed: &[Placed<'_>], existing: Existing) -> Result<(), WorkerError> {
     for Placed {
         disk, target, exists, ..
@@ -141,7 +127,7 @@ pub fn refuse_wrong_targets(placed: &[Placed<'_>], existing: Existing) -> Result
     Ok(())
 }
 
-/// Refuses a place in a folder that is missing. It may be on a file system that is not mounted now, so nobody makes it.
+/// Refuses a target in a missing directory. It is not created, because it may belong to an unmounted file system.
 pub(super) fn refuse_missing_folder(placed: &[Placed<'_>], to: &Path) -> Result<(), WorkerError> {
     let to = std::path::absolute(to).unwrap_or_else(|_| to.to_owned());
     match (to.parent(), placed.first()) {
@@ -153,7 +139,7 @@ pub(super) fn refuse_missing_folder(placed: &[Placed<'_>], to: &Path) -> Result<
     }
 }
 
-/// Makes the folder that disks go into; its parent must be there.
+/// Creates the target directory. Its parent must exist.
 pub fn make_folder(placed: &[Placed<'_>], to: &Path) -> Result<(), SinkError> {
     let goes_inside = placed.iter().any(|placed| placed.target.path != to);
     if !goes_inside || to.is_dir() {

@@ -7,7 +7,7 @@ use tresor_storage::bounds::{GRAIN, READ_REQUEST_MAX};
 use tresor_storage::ids::{ChunkId, Location, PackId};
 use tresor_storage::recipe::Child;
 
-/// A chunk wanted at a place of the disk.
+/// A chunk to restore at a disk offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Want {
     pub(super) offset: u64,
@@ -22,7 +22,7 @@ impl Want {
     }
 }
 
-/// A frame with what is wanted of it.
+/// A frame with the chunks wanted from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FrameRead {
     pub(super) at: Location,
@@ -83,9 +83,8 @@ pub(super) fn plan_reads(wants: &[Want], merge_gap: u64) -> Vec<PackRead> {
     reads
 }
 
-/// The first frames in which these leaves lie, at most so many, and how many leaves come before the next one.
-///
-/// Leaves lie many to a frame. If each frame were read when its first leaf is needed, a store that is far away would be waited for each time.
+/// The first `frames_max` frames that hold these leaves, and the number of leaves before the next frame.
+/// A frame holds many leaves. Without read-ahead, each frame would cost a round trip to the store.
 pub(super) fn first_frames(leaves: &[(u64, Option<Child>)], frames_max: usize) -> (Vec<Location>, usize) {
     let mut frames: Vec<Location> = Vec::new();
     for (count, (_, child)) in leaves.iter().enumerate() {

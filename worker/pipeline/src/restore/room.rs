@@ -1,9 +1,9 @@
 //! Checks whether a restore fits into the free space. Otherwise it might run for hours and fail at the last byte.
 //!
-//! **It refuses a restore only if it certainly does not fit**, because the person may have no other place:
+//! **It refuses a restore only if it certainly does not fit**, because the user may have no other target:
 //! - Only file systems that store data unchanged count. Others may compress data, and so may the server of a network file system.
-//! - Only data count, without holes and without the tables of the image or the file system.
-//! - A disk that is written in place has its space already. A file that is replaced stays until the new one is complete, so its space does not count.
+//! - Only data count, without holes and without the metadata of the image or the file system.
+//! - An in-place target has its space already. A replaced file stays until the new one is complete, so its space does not count as free.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -27,21 +27,21 @@ const SEGMENTS_AT_ONCE: u64 = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Room {
-    /// Of which file system.
+    /// Identifies the file system.
     device: u64,
-    /// What is free there, bytes.
+    /// In bytes.
     free: u64,
-    /// What the target has already, bytes.
+    /// Bytes that the target already occupies.
     taken: u64,
 }
 
-/// How closely a disk is looked at. Each way costs more than the one before, and finds fewer bytes.
+/// Estimates of a disk's space. Each costs more than the one before, and gives a tighter upper bound.
 #[derive(Debug, Clone, Copy)]
 enum Measure {
     Size,
-    /// Segments with data, by the upper nodes of the recipe.
+    /// Segments with data, from the recipe's upper nodes.
     Segments,
-    /// Its data, by all of the recipe.
+    /// Bytes of data, from the whole recipe.
     Data,
 }
 
@@ -67,8 +67,7 @@ impl Measure {
 }
 
 /// The first disk that does not fit, with the needed and the free bytes. None if everything fits, or if that is unknown.
-///
-/// Targets are open by now: what killed restores left is gone, and nothing is written yet.
+/// Call it after opening the targets, which removes the leftovers of killed restores, and before writing.
 pub async fn lacking(
     reader: &Arc<VaultReader>,
     disks: &[Placed<'_>],
@@ -95,7 +94,7 @@ pub async fn lacking(
     None
 }
 
-/// How many bytes disks on one file system need, where those are more than it has.
+/// The bytes that disks on one file system need, if that exceeds its free space.
 async fn needed(reader: &Arc<VaultReader>, disks: &[(&Placed<'_>, Room)]) -> Option<u64> {
     let free = disks.first()?.1.free;
     let mut need = 0;
@@ -113,7 +112,7 @@ async fn needed(reader: &Arc<VaultReader>, disks: &[(&Placed<'_>, Room)]) -> Opt
     Some(need)
 }
 
-/// What is free where a disk is written. None if it is unknown, and for devices.
+/// The free bytes at a target. None if they are unknown, and for devices.
 pub fn free(path: &Path, existing: Existing) -> Option<u64> {
     room(path, existing).map(|room| room.free)
 }
@@ -127,7 +126,7 @@ fn room(path: &Path, existing: Existing) -> Option<Room> {
         Existing::InPlace => path.to_owned(),
         Existing::Refuse | Existing::Overwrite => {
             let path = std::path::absolute(path).ok()?;
-            // Its folder may be made only when the restore begins.
+            // The target's directory may not exist until the restore begins.
             path.ancestors().skip(1).find(|folder| folder.is_dir())?.to_owned()
         }
     };

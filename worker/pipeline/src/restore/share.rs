@@ -1,24 +1,22 @@
-//! Decides how much the restore of one disk may have in work. Pure.
+//! Bounds the work in flight for the restore of one disk. Pure.
 
 use tresor_storage::bounds::{DISKS_AT_ONCE, FRAME_CHUNKS_PLAIN_MAX, READ_REQUEST_MAX, RECIPE_NODE_MAX, SEGMENT};
 
 use super::plan::Want;
 
-/// Chunks planned at once: about 6 MB, three times over, and enough of a disk that a pack is seldom fetched twice.
+/// Chunks planned at once: about 6 MB for each of three windows, and enough that a pack is seldom fetched twice.
 pub(super) const WINDOW_WANTS: usize = 1 << 16;
-/// Leaves read at once.
 pub(super) const LEAVES_IN_FLIGHT: usize = 16;
-/// Requests that are under way at once.
 pub(super) const READS_IN_FLIGHT: usize = 8;
 /// The fewest requests for one of several disks.
 const READS_MIN: usize = 3;
-/// Bytes fetched and not yet opened. A line of 1 Gbit/s stays busy while the target takes nothing for a third of a second.
+/// Bytes fetched and not yet decoded. This keeps a 1 Gbit/s link busy while the target stalls for a third of a second.
 const FLIGHT_BYTES: u64 = 48 << 20;
-/// The fewest bytes for one of several disks: one request is opened while the next one is fetched.
+/// The fewest bytes for one of several disks: one request is decoded while the next one is fetched.
 const FLIGHT_BYTES_MIN: u64 = 2 * READ_REQUEST_MAX;
-/// Frames of a group, which are opened and written as one: each handing over between threads costs as much as hashing a chunk.
+/// Frames that are decoded and written as one group. Each handoff between threads costs as much as hashing a chunk.
 pub(super) const FRAMES_AT_ONCE: usize = 3;
-/// Each core has two groups in work, so that it opens one while the other is written. A far target needs this many even with few cores.
+/// Each core has two groups in flight, and decodes one while the other is written. A remote target needs this many even with few cores.
 const GROUPS_MIN: usize = 8;
 /// More groups would take more memory than a job usually has.
 const GROUPS_MAX: usize = 20;
@@ -26,15 +24,14 @@ const GROUPS_MAX: usize = 20;
 /// Requests and groups of all disks together.
 const IN_WORK_MAX: usize = GROUPS_MAX + DISKS_AT_ONCE * READS_MIN;
 
-/// The most memory for all disks of a restore: fetched data, opened frames, wanted chunks, and leaves with their segments.
-///
-/// Each request and each group may hold both a buffer of the store and opened frames. A short read may lie in a buffer for the longest.
+/// The most memory for all disks of a restore: fetched data, decoded frames, wanted chunks, and leaves with their segments.
+/// Each request and each group may hold both a store buffer and decoded frames. A short read may occupy a buffer of the largest size.
 pub(crate) const MEMORY_MAX: u64 = IN_WORK_MAX as u64
     * (READ_REQUEST_MAX + (FRAMES_AT_ONCE * FRAME_CHUNKS_PLAIN_MAX) as u64)
     + (3 * WINDOW_WANTS * size_of::<Want>()) as u64
     + LEAVES_IN_FLIGHT as u64 * (SEGMENT + RECIPE_NODE_MAX as u64);
 
-/// What one of several disks may have in work.
+/// One disk's share of the work in flight.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Share {
     pub(super) reads: usize,

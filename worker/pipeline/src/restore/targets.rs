@@ -6,25 +6,21 @@ use tresor_vocabulary::targets::{NAME_MAX, plain_name};
 
 use crate::source::DiskFormat;
 
-/// What there is where disks are restored to.
+/// What exists at the restore's destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum There {
-    /// A folder.
     Folder,
     /// Anything else, or nothing.
     Other,
 }
 
-/// Where a disk goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
-    /// Its file.
     pub path: PathBuf,
-    /// How it is written.
     pub format: DiskFormat,
 }
 
-/// The targets of the disks with these names, in order. A single disk goes into a file, unless `to` is a folder. Several go into a folder.
+/// The targets of the named disks, in order. A single disk goes into a file, unless `to` is a directory. Several go into a directory.
 pub fn plan_targets(disks: &[&str], to: &Path, there: There, format: Option<DiskFormat>) -> Vec<Target> {
     let ends_as_folder = to.as_os_str().as_encoded_bytes().ends_with(b"/");
     if disks.len() == 1 && there != There::Folder && !ends_as_folder {
@@ -41,8 +37,8 @@ pub fn plan_targets(disks: &[&str], to: &Path, there: There, format: Option<Disk
     disks.iter().enumerate().map(target).collect()
 }
 
-/// The name of a disk's file in a folder. Whoever made the backup chose the disk's name, but it must name only a file in this folder.
-/// So letters, digits and `-_+@ .` stay (except a dot in front), and everything else becomes `%XX`. Two names never become the same.
+/// A disk's file name in the target directory. The disk's name is untrusted, and must not escape the directory.
+/// So letters, digits and `-_+@ .` stay (except a leading dot), and everything else becomes `%XX`. Distinct names never collide.
 fn file_name(disk: &str, format: DiskFormat, at: usize) -> String {
     let extension = format.extension();
     let name = plain_name(disk, at, NAME_MAX - 1 - extension.len());
