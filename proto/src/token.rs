@@ -1,11 +1,11 @@
-//! Tokens of people and programs, as text: who it is, a secret, and a checksum.
+//! Text form of API and join tokens: an id, a secret, and a checksum.
 //!
 //! ```text
 //! tresor_api_<id>_<secret>_<checksum>                  shown by a person or a program with each request
 //! tresor_join_<id>_<secret>_<fingerprint>_<checksum>   shown once by a node that joins; the fingerprint is the authority's
 //! ```
-//! All parts are lower-case hexadecimal: 16, 32, 32 and 4 bytes. The checksum recognises a token that was mistyped or
-//! cut off. Only the secret protects anything, with 256 random bits.
+//! All parts are lower-case hexadecimal: 16, 32, 32 and 4 bytes. The checksum detects typos and truncation.
+//! Only the secret, 256 random bits, provides security.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,29 +21,27 @@ const API: &str = "tresor_api_";
 const JOIN: &str = "tresor_join_";
 const BEARER: &str = "Bearer ";
 const HEADER: &str = "authorization";
-/// Longest text that is looked at, bytes. A join token has 183.
+/// Maximum length of the text to parse, in bytes. A join token has 183.
 const TEXT_BYTES_MAX: usize = 512;
 
-/// Why a text is not a token.
-///
-/// No variant has the text: what is almost a token has almost a secret in it.
+/// Why a text is not a token. No variant contains the text, because a mistyped token reveals most of its secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Something else.
+    /// The text lacks the prefix of this kind of token.
     #[error("this is not {expected}, because it does not begin with {prefix}")]
     Kind {
         /// `an API token`, …
         expected: &'static str,
-        /// How one begins.
+        /// The expected prefix.
         prefix: &'static str,
     },
-    /// The beginning is right and the rest is not.
+    /// The prefix is right, but the rest is malformed.
     #[error("this token is incomplete, or contains wrong characters")]
     Shape,
-    /// A character is wrong.
+    /// The checksum does not match.
     #[error("this token has a typing error, because its checksum is wrong")]
     Checksum,
-    /// There is an `authorization` header, and it is of another kind.
+    /// The `authorization` header holds no bearer token.
     #[error("the authorization header has no bearer token")]
     Header,
     /// The operating system gave no random numbers.
@@ -51,24 +49,24 @@ pub enum TokenError {
     Random,
 }
 
-/// 256 random bits, wiped when dropped and shown nowhere.
+/// 256 random bits, zeroized on drop and never printed.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
 pub struct Secret([u8; 32]);
 
 impl Secret {
-    /// Draws one.
+    /// Generates a random secret.
     pub fn random() -> Result<Self, TokenError> {
         let mut secret = Self([0; 32]);
         aws_lc_rs::rand::fill(&mut secret.0).map_err(|_| TokenError::Random)?;
         Ok(secret)
     }
 
-    /// Makes a secret from bytes that nobody else can know. They follow from a key, so that a repeated request gets the same answer.
+    /// Wraps secret bytes. Callers derive them from a key, so that a repeated request gets the same answer.
     pub fn from_bytes(bytes: &[u8; 32]) -> Self {
         Self(*bytes)
     }
 
-    /// The bytes, to be hashed.
+    /// Returns the raw bytes, for hashing.
     pub fn expose(&self) -> &[u8; 32] {
         &self.0
     }
@@ -80,23 +78,23 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What a person or a program shows with each request.
+/// The bearer token that a user or program sends with each request.
 #[derive(Clone)]
 pub struct ApiToken {
-    /// Which one; no secret.
+    /// The token's public id.
     pub id: TokenId,
-    /// The secret.
+    /// Authenticates the holder.
     pub secret: Secret,
 }
 
-/// What a node shows when it joins.
+/// The token that a node presents to join the cluster.
 #[derive(Clone)]
 pub struct JoinToken {
-    /// Which one; no secret.
+    /// The token's public id.
     pub id: TokenId,
-    /// The secret.
+    /// Authenticates the joining node.
     pub secret: Secret,
-    /// The authority of the cluster: who answers must be vouched for by it.
+    /// Fingerprint of the cluster's CA, which must have issued the coordinator's certificate.
     pub ca: Fingerprint,
 }
 
@@ -111,7 +109,7 @@ fn checksum(body: &str) -> [u8; 4] {
     hash.as_ref()[..4].try_into().expect("SHA-256 has more than 4 bytes")
 }
 
-/// The parts of a token in one text that is wiped; reserved at once, because a string that grows leaves copies behind.
+/// Formats a token into a zeroizing string. Reserves the full size, because a reallocation leaves copies behind.
 fn write(prefix: &str, parts: &[&[u8]]) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
     text.push_str(prefix);
@@ -127,7 +125,7 @@ fn write(prefix: &str, parts: &[&[u8]]) -> Zeroizing<String> {
     text
 }
 
-/// Takes the parts of a token apart. The checksum is looked at before the parts: a character too many is a typing error, whatever it breaks.
+/// Splits a token into its parts. Verifies the checksum first, so that an extra character always counts as a typo.
 fn read<'a, const N: usize>(
     text: &'a str,
     expected: &'static str,
@@ -161,7 +159,7 @@ fn secret(text: &str) -> Result<Secret, TokenError> {
 }
 
 impl ApiToken {
-    /// Draws a new one.
+    /// Generates a random token.
     pub fn random() -> Result<Self, TokenError> {
         Ok(Self {
             id: random_id()?,
@@ -169,12 +167,12 @@ impl ApiToken {
         })
     }
 
-    /// The whole text, with the secret: to be shown once, or kept in a file of its owner.
+    /// Returns the full text with the secret, to show once or to store in the owner's file.
     pub fn reveal(&self) -> Zeroizing<String> {
         write(API, &[&self.id.0, &self.secret.0])
     }
 
-    /// Puts it among a request's headers, marked so that nothing logs it.
+    /// Sets the `authorization` header, marked as sensitive so that it is not logged.
     pub fn attach(&self, metadata: &mut MetadataMap) {
         let text = self.reveal();
         let mut header = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
@@ -185,7 +183,7 @@ impl ApiToken {
         metadata.insert(HEADER, value);
     }
 
-    /// Finds it among a request's headers; `None` when there is no such header.
+    /// Parses the `authorization` header. Returns `None` if there is none.
     pub fn find(metadata: &MetadataMap) -> Result<Option<Self>, TokenError> {
         let Some(value) = metadata.get(HEADER) else {
             return Ok(None);
@@ -197,7 +195,7 @@ impl ApiToken {
 }
 
 impl JoinToken {
-    /// Draws a new one for the cluster of that authority.
+    /// Generates a random token for the cluster with that CA.
     pub fn random(ca: Fingerprint) -> Result<Self, TokenError> {
         Ok(Self {
             id: random_id()?,
@@ -206,7 +204,7 @@ impl JoinToken {
         })
     }
 
-    /// The whole text, with the secret: to be shown once.
+    /// Returns the full text with the secret, to show once.
     pub fn reveal(&self) -> Zeroizing<String> {
         write(JOIN, &[&self.id.0, &self.secret.0, &self.ca.0])
     }
@@ -308,7 +306,7 @@ mod tests {
         assert_eq!("".parse::<ApiToken>().unwrap_err(), other);
         let endless = format!("{API}{}", "0".repeat(1 << 20));
         assert_eq!(endless.parse::<ApiToken>().unwrap_err(), TokenError::Shape);
-        // Whole, with a right checksum, and yet not of the shape.
+        // The checksum is right, but the parts are malformed.
         let odd = write(API, &[&[1; 16], &[2; 31]]);
         assert_eq!(odd.parse::<ApiToken>().unwrap_err(), TokenError::Shape);
         let odd = write(API, &[&[1; 16], &[2; 32], &[3; 32]]);

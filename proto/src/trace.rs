@@ -1,4 +1,4 @@
-//! The trace of a call, as it is sent: `traceparent` of W3C Trace Context (level 1, <https://www.w3.org/TR/trace-context/>).
+//! Propagates traces with the `traceparent` header of W3C Trace Context (level 1, <https://www.w3.org/TR/trace-context/>).
 //!
 //! A command starts a trace. Its calls carry it to a coordinator, leases carry it to workers, and workers pass it on in their calls. Log
 //! lines on the way have its id, and exported spans belong together. Nothing depends on it, so an unreadable header counts as missing.
@@ -15,29 +15,28 @@ use tracing::Span;
 use tracing_subscriber::registry::{LookupSpan as _, Registry};
 use tresor_vocabulary::ids::{hex, unhex};
 
-/// The header.
 const HEADER: HeaderName = HeaderName::from_static("traceparent");
-/// Its length in the one version that there is.
+/// Length of the header value in version 00, the only one defined.
 const LENGTH: usize = 55;
 
-/// A place in a trace: what comes next is below that span.
+/// A trace context: the trace, and the parent of the next span.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Traceparent {
-    /// The trace; not all zero.
+    /// The trace id; not all zero.
     pub trace: [u8; 16],
-    /// The span; not all zero.
+    /// The parent span's id; not all zero.
     pub span: [u8; 8],
-    /// Whether it is exported.
+    /// Whether the trace is exported.
     pub sampled: bool,
 }
 
 impl Traceparent {
-    /// A place in a trace that begins with 24 bytes, which were drawn or derived; exported wherever somebody exports.
+    /// Starts a sampled trace from 24 random or derived bytes.
     pub fn new(bytes: [u8; 24]) -> Self {
         let (mut trace, mut span) = ([0; 16], [0; 8]);
         trace.copy_from_slice(&bytes[..16]);
         span.copy_from_slice(&bytes[16..]);
-        // All zeros mean that there is none.
+        // An all-zero id is invalid.
         trace[15] |= u8::from(trace == [0; 16]);
         span[7] |= u8::from(span == [0; 8]);
         Self {
@@ -66,7 +65,7 @@ impl fmt::Debug for Traceparent {
     }
 }
 
-/// A text is no `traceparent`.
+/// The text is not a valid `traceparent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("is no traceparent of W3C Trace Context")]
 pub struct NotTraceparent;
@@ -74,7 +73,7 @@ pub struct NotTraceparent;
 impl FromStr for Traceparent {
     type Err = NotTraceparent;
 
-    /// A later version may have more behind what is known, and is read as far as that.
+    /// A later version may append fields, which are ignored.
     fn from_str(text: &str) -> Result<Self, NotTraceparent> {
         let bytes = text.as_bytes();
         let known = text.get(..LENGTH).ok_or(NotTraceparent)?;
@@ -87,7 +86,7 @@ impl FromStr for Traceparent {
         if !fits || [2, 35, 52].iter().any(|at| bytes[*at] != b'-') {
             return Err(NotTraceparent);
         }
-        // Between the dashes are whole characters.
+        // The dashes are ASCII, so these slices fall on character boundaries.
         let fields = (
             unhex::<1>(&known[..2]),
             unhex(&known[3..35]),
@@ -110,24 +109,24 @@ impl FromStr for Traceparent {
 
 /// Gives spans ids of their own.
 pub trait Tracer: Send + Sync + 'static {
-    /// Puts a span below what came from elsewhere.
+    /// Makes a span the child of a remote parent.
     fn adopt(&self, span: &Span, parent: &Traceparent);
 
-    /// Where a span is; none where it is in no trace.
+    /// Returns a span's trace context, or `None` if it is in no trace.
     fn of(&self, span: &Span) -> Option<Traceparent>;
 }
 
 static TRACER: OnceLock<Box<dyn Tracer>> = OnceLock::new();
 
-/// Installs who gives spans their ids, for the rest of the process. The second one is dropped.
+/// Installs the tracer for the rest of the process. Later calls are ignored.
 pub fn install(tracer: Box<dyn Tracer>) {
     let _ = TRACER.set(tracer);
 }
 
-/// In the extensions of a span.
+/// A remote parent, stored in a span's extensions.
 struct Adopted(Traceparent);
 
-/// Puts a span below what came from elsewhere. Before anything happens in it.
+/// Makes a span the child of a remote parent. Call this before anything happens in the span.
 pub fn adopt(span: &Span, parent: &Traceparent) {
     if let Some(tracer) = TRACER.get() {
         tracer.adopt(span, parent);
@@ -140,7 +139,7 @@ pub fn adopt(span: &Span, parent: &Traceparent) {
     });
 }
 
-/// Where a span is: what comes next is below that.
+/// Returns the trace context for a span's children.
 pub fn of(span: &Span) -> Option<Traceparent> {
     if let Some(tracer) = TRACER.get() {
         return tracer.of(span);
@@ -153,34 +152,34 @@ pub fn of(span: &Span) -> Option<Traceparent> {
     found.flatten()
 }
 
-/// Where the running code is.
+/// Returns the trace context of the current span.
 pub fn current() -> Option<Traceparent> {
     of(&Span::current())
 }
 
-/// Says in the headers of a call where it comes from, if that is in a trace.
+/// Injects the current trace context, if any, into the headers of a call.
 pub fn carry(headers: &mut HeaderMap) {
     if let Some(value) = current().and_then(|here| HeaderValue::from_str(&here.to_string()).ok()) {
         headers.insert(HEADER, value);
     }
 }
 
-/// As [`carry`], of a call of gRPC.
+/// Like [`carry`], for a gRPC request.
 pub fn carry_in<T>(request: &mut tonic::Request<T>) {
     carry(request.metadata_mut().as_mut());
 }
 
-/// Where a call comes from, if its headers say so.
+/// Extracts the trace context from the headers of a call.
 pub fn carried(headers: &HeaderMap) -> Option<Traceparent> {
     headers.get(HEADER)?.to_str().ok()?.parse().ok()
 }
 
-/// As [`carried`], of a call of gRPC.
+/// Like [`carried`], for a gRPC request.
 pub fn carried_in<T>(request: &tonic::Request<T>) -> Option<Traceparent> {
     carried(request.metadata().as_ref())
 }
 
-/// The span of an incoming call. If its headers name a trace, the span belongs to it. Otherwise there is none, because most calls have no trace.
+/// Creates the span of an incoming call whose headers name a trace. Other calls, the majority, get no span.
 pub fn call(headers: &HeaderMap, method: &str) -> Span {
     let Some(parent) = carried(headers) else {
         return Span::none();

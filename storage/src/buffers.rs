@@ -1,5 +1,5 @@
-//! Reuses buffers. The kernel clears new memory, which costs as much as filling it. And if one thread allocates memory that
-//! another one frees, it piles up in the allocator. So data that flow at gigabytes a second use a few buffers of a fixed size.
+//! Buffer pools. The kernel zeroes new memory, which costs as much as filling it. Memory that another thread frees piles up in the allocator.
+//! So paths that move gigabytes per second reuse a few buffers of a fixed size.
 
 use std::io::Read;
 use std::ops::{Deref, DerefMut};
@@ -10,10 +10,10 @@ use bytes::{Buf as _, Bytes, BytesMut};
 /// The size of a page on every important platform. If pages are larger, this is still far enough from the start of one.
 const PAGE: usize = 4096;
 
-/// Bytes that start with a page of memory.
+/// A page-aligned byte buffer.
 ///
-/// Allocators put large buffers 16 bytes behind the start of a page. From the page cache to such a place, the kernel of an AMD Zen machine
-/// copies eight times slower (1.6 instead of 13 GB/s). A buffer that grows beyond its capacity keeps its bytes, but may lose this place.
+/// Allocators place large buffers 16 bytes after a page boundary. On AMD Zen, the kernel copies from the page cache to such an address
+/// eight times slower (1.6 instead of 13 GB/s). A buffer that grows beyond its capacity keeps its bytes, but may lose its alignment.
 #[derive(Debug, Default)]
 pub struct Aligned {
     memory: Vec<u8>,
@@ -21,17 +21,17 @@ pub struct Aligned {
 }
 
 impl Aligned {
-    /// Appends.
+    /// Appends bytes.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         self.memory.extend_from_slice(bytes);
     }
 
-    /// Cuts or fills with zeros to `length` bytes.
+    /// Truncates or pads with zeros to `length` bytes.
     pub fn resize(&mut self, length: usize) {
         self.memory.resize(self.start + length, 0);
     }
 
-    /// A buffer for so few bytes that it may begin anywhere.
+    /// Creates an unaligned buffer, for small data.
     pub fn small(capacity: usize) -> Self {
         Self {
             memory: Vec::with_capacity(capacity),
@@ -39,10 +39,7 @@ impl Aligned {
         }
     }
 
-    /// Appends all that is left to read. The system fills memory that was not cleared before.
-    ///
-    /// # Errors
-    /// Those of the reader.
+    /// Appends the rest of a reader, without zeroing the memory first.
     pub fn read_to_end(&mut self, mut from: impl Read) -> std::io::Result<usize> {
         from.read_to_end(&mut self.memory)
     }
@@ -77,11 +74,11 @@ impl From<Aligned> for Bytes {
     }
 }
 
-/// What a [`Pool`] keeps.
+/// A buffer type that a [`Pool`] can reuse.
 pub trait Reused: Deref<Target = [u8]> + Default + Send {
-    /// Makes an empty one with room for that many bytes.
+    /// Creates an empty buffer with room for `capacity` bytes.
     fn with_capacity(capacity: usize) -> Self;
-    /// Empties it; false if its room is not what [`with_capacity`](Self::with_capacity) made, because it grew or was taken apart.
+    /// Clears the buffer. Returns `false` if it no longer has its original `capacity`, because it grew or was split.
     fn reset(&mut self, capacity: usize) -> bool;
 }
 
@@ -96,7 +93,7 @@ impl Reused for Vec<u8> {
     }
 }
 
-/// For a buffer that threads share in parts. It starts with a page, as [`Aligned`] does.
+/// For a buffer that is split among threads. It is page-aligned, like [`Aligned`].
 impl Reused for BytesMut {
     fn with_capacity(capacity: usize) -> Self {
         let mut buffer = Self::with_capacity(capacity + PAGE);
@@ -127,12 +124,12 @@ impl Reused for Aligned {
     }
 }
 
-/// Idle buffers of one size. Taking never waits: who uses a pool bounds how many are out.
+/// A pool of buffers of one size. Taking one never blocks, so the caller must bound how many are in use.
 #[derive(Debug)]
 pub struct Pool<B> {
     capacity: usize,
     idle_max: usize,
-    /// How many of them stay when the last shared one comes back.
+    /// Idle buffers to keep when the last shared one is returned.
     resting_max: usize,
     state: Mutex<State<B>>,
 }
@@ -145,12 +142,12 @@ struct State<B> {
 }
 
 impl<B: Reused> Pool<B> {
-    /// A pool of buffers with room for `capacity` bytes that keeps `idle_max` of them.
+    /// Creates a pool that keeps up to `idle_max` idle buffers of `capacity` bytes.
     pub fn new(capacity: usize, idle_max: usize) -> Arc<Self> {
         Self::while_shared(capacity, idle_max, idle_max)
     }
 
-    /// As [`Self::new`], but it keeps them only as long as others are shared. Then it frees all but `resting_max`.
+    /// Like [`Self::new`], but frees all idle buffers except `resting_max` once no buffer is shared.
     pub fn while_shared(capacity: usize, idle_max: usize, resting_max: usize) -> Arc<Self> {
         let (idle, shared) = (Vec::new(), 0);
         Arc::new(Self {
@@ -180,7 +177,7 @@ impl<B: Reused> Pool<B> {
         }
     }
 
-    /// The buffer's bytes, shared; it comes back when the last of them is dropped.
+    /// Converts a buffer to `Bytes`. It returns to the pool when the last reference is dropped.
     pub fn share(self: &Arc<Self>, buffer: B) -> Bytes
     where
         B: 'static,
@@ -211,7 +208,7 @@ impl<B: Reused> Drop for Shared<B> {
         state.shared -= 1;
         if state.shared == 0 && state.idle.len() > self.pool.resting_max {
             let unused = state.idle.split_off(self.pool.resting_max);
-            // Freeing them takes time.
+            // Freeing takes time, so release the lock first.
             drop(state);
             drop(unused);
         }

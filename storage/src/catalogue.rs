@@ -2,9 +2,9 @@
 //!
 //! A catalogue is complete, so reading the newest one is enough.
 //!
-//! What a cluster knows about a large vault does not fit into one object. Then its state is in parts beside the catalogue. All parts
-//! are put before the catalogue, which has their names and hashes. So whoever finds the catalogue finds all parts, or sees which are
-//! missing. Hidden and held points are always in the catalogue itself, so that readers without a cluster need only one object.
+//! A cluster's state for a large vault does not fit into one object, so it is split into parts beside the catalogue.
+//! All parts are written before the catalogue, which has their names and hashes. So a reader finds all parts, or sees which are missing.
+//! Soft-deleted and held points are always in the catalogue itself, so that readers without a cluster need only one object.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,24 +22,24 @@ use crate::stored;
 use crate::vault::names;
 
 const VERSION: u32 = 1;
-/// How many catalogues stay: the newest may be damaged, and the one before it may be what a reader holds.
+/// Number of catalogues to keep. The newest may be damaged, and a reader may still use the one before it.
 pub const CATALOGUES_KEPT: usize = 3;
-/// Hidden points of one catalogue: at some 80 bytes each it stays well under [`SMALL_OBJECT_MAX`].
+/// Maximum soft-deleted points per catalogue. At about 80 bytes each, they stay well under [`SMALL_OBJECT_MAX`].
 pub const HIDDEN_MAX: usize = 150_000;
-/// Longest time of a removal, bytes.
+/// Maximum length of a removal timestamp, in bytes.
 const TIME_MAX: usize = 64;
-/// Largest size of a catalogue before encryption, with hidden points and a cluster's state. With header and tag it is still a small object.
+/// Maximum plaintext size, including soft-deleted points and cluster state. With header and tag, a catalogue is still a small object.
 pub const CATALOGUE_PLAIN_MAX: usize = SMALL_OBJECT_MAX - (64 << 10);
 
-/// Held points of one catalogue: with the longest reasons they take a third of it.
+/// Maximum held points per catalogue. With the longest reasons, they take a third of its size.
 pub const HELD_MAX: usize = 20_000;
 /// Longest reason of a hold, bytes.
 pub const REASON_MAX: usize = 255;
-/// Bytes that say where damage is known: a thousand spans.
+/// Maximum bytes of known-damage records: a thousand spans.
 pub const DAMAGE_MAX: usize = 64 << 10;
-/// Bytes of the state in one part.
+/// Maximum bytes of cluster state per part.
 pub const PART_STATE_MAX: usize = 15 << 20;
-/// Parts of one catalogue: their names and hashes take some kilobytes.
+/// Maximum parts per catalogue. Their names and hashes take a few kilobytes.
 pub const PARTS_MAX: usize = 64;
 /// Largest size of a cluster's state. With about 110 bytes for a point, three million points and everything else need a third of it.
 pub const STATE_MAX: usize = PARTS_MAX * PART_STATE_MAX;
@@ -48,12 +48,12 @@ const _: () = assert!(PART_STATE_MAX + 4096 <= CATALOGUE_PLAIN_MAX);
 const _: () = assert!(HIDDEN_MAX * (2 * 18 + TIME_MAX + 8) + DAMAGE_MAX < CATALOGUE_PLAIN_MAX);
 const _: () = assert!(CATALOGUE_PLAIN_MAX <= FRAME_PLAIN_MAX);
 
-/// A catalogue's name: who wrote it, and its number among those.
+/// Identifies a catalogue by its writer and a sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct CatalogueId {
     /// The cluster or home.
     pub cluster: ClusterId,
-    /// A number that this cluster used up for it: a log index, or a home's session.
+    /// A number that this cluster uses only once: a log index, or a home's session.
     pub index: u64,
 }
 
@@ -63,7 +63,7 @@ impl CatalogueId {
         names::catalogue(self.cluster, self.index)
     }
 
-    /// The name of a part of it.
+    /// The object name of one of the catalogue's parts.
     pub fn part_name(self, number: u16) -> String {
         names::catalogue_part(self.cluster, self.index, number)
     }
@@ -73,26 +73,26 @@ impl CatalogueId {
     }
 }
 
-/// A point that was removed and not swept.
+/// A soft-deleted point that garbage collection has not deleted yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hidden {
-    /// Its item.
+    /// The item that the point belongs to.
     pub item: ItemId,
     /// When it was removed, RFC 3339.
     pub removed_at: String,
 }
 
-/// A part of a cluster's state, as the catalogue names it.
+/// A catalogue's reference to one part of the cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StatePart {
-    /// Bytes of the state.
+    /// Bytes of state in this part.
     pub length: u32,
-    /// BLAKE3 of them.
+    /// BLAKE3 hash of those bytes.
     pub hash: [u8; 32],
 }
 
 impl StatePart {
-    /// Of some bytes of a state.
+    /// Computes the length and hash of a part.
     pub fn of(state: &[u8]) -> Self {
         Self {
             length: u32::try_from(state.len()).expect("a part has some megabytes"),
@@ -101,26 +101,26 @@ impl StatePart {
     }
 }
 
-/// What is known of a vault and does not stand in its manifests.
+/// Vault metadata that the manifests lack.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Catalogue {
-    /// Removed points.
+    /// Soft-deleted points.
     pub hidden: BTreeMap<PointId, Hidden>,
-    /// When this was written, RFC 3339; for people.
+    /// When this was written, RFC 3339; for display only.
     pub written_at: String,
-    /// What a cluster knows about the vault, as its coordinator encodes it. Only a coordinator that lost its log reads it. It is empty in a home's
-    /// catalogue. Only the catalogue for which a coordinator made it may contain it, because a copy in a later one would be older than it claims.
+    /// The cluster's state for this vault, as its coordinator encodes it. Only a coordinator that lost its log reads it. A home leaves it empty.
+    /// Never carry it over into a later catalogue, where it would be older than it claims.
     pub cluster_state: Bytes,
-    /// Where it is, when it does not fit here.
+    /// The parts that hold the cluster state if it does not fit here.
     pub parts: Vec<StatePart>,
-    /// Points that a person held, with the reasons, for whoever takes the vault over. A home passes on what a cluster wrote.
+    /// Points under a legal hold, with the reasons, for the vault's next owner. A home carries over what a cluster wrote.
     pub held: BTreeMap<PointId, String>,
-    /// Damage that verifies found, in spans of 64 bytes (`docs/format.md`). Whoever makes a new index or takes the
-    /// vault over needs it. Every writer passes on what it does not know better.
+    /// Damage that verification found, in spans of 64 bytes (`docs/format.md`). An index rebuild and a takeover need it.
+    /// Every writer carries it over, unless it has better information.
     pub damage: Bytes,
-    /// The newest list of packs that counts. ◆ Whoever takes the vault over goes by it, so every writer passes it on.
+    /// The newest valid pack list. ◆ The vault's next owner relies on it, so every writer carries it over.
     pub list: Option<ListId>,
-    /// Where the vault lies, if it has several stores. So one of them leads to all others. Every writer passes it on.
+    /// The vault's stores, if it has several, so that any one of them leads to the others. Every writer carries them over.
     pub stores: Vec<NamedStore>,
 }
 
@@ -131,14 +131,11 @@ pub struct NamedStore {
     pub url: String,
     /// Region label; may be empty.
     pub region: String,
-    /// Copies are brought there, and backups do not write to it.
+    /// An asynchronous replica: copy jobs write to it, and backups do not.
     pub follows: bool,
 }
 
-/// Seals a part of the state of a catalogue.
-///
-/// # Errors
-/// [`FormatError::TooLarge`] with more than [`PART_STATE_MAX`] bytes, or when the key ring may not.
+/// Seals one part of the cluster state. Fails with [`FormatError::TooLarge`] above [`PART_STATE_MAX`] bytes, or if the key ring may not seal.
 pub fn seal_part(keyring: &Keyring, vault: VaultId, id: CatalogueId, number: u16, state: Bytes) -> Result<Bytes> {
     FormatError::check_bound("part of a catalogue (bytes)", state.len(), PART_STATE_MAX)?;
     let message = stored::CatalogPart {
@@ -161,10 +158,8 @@ pub fn seal_part(keyring: &Keyring, vault: VaultId, id: CatalogueId, number: u16
     )
 }
 
-/// Opens a part of a catalogue's state. The reader has to check that it is the part that the catalogue names ([`StatePart`]).
-///
-/// # Errors
-/// When it is not that part, or damaged, or of a newer version.
+/// Opens one part of the cluster state. The caller must compare it with the catalogue's [`StatePart`].
+/// Fails if the object is another part, is damaged, or has a newer version.
 pub fn open_part(keyring: &Keyring, vault: VaultId, id: CatalogueId, number: u16, bytes: &[u8]) -> Result<Bytes> {
     let malformed = |why| FormatError::Malformed("part of a catalogue", why);
     let (header, plain) = open_object(keyring, ObjectKind::Catalogue, vault, &id.part_name(number), bytes)?;
@@ -183,11 +178,11 @@ pub fn open_part(keyring: &Keyring, vault: VaultId, id: CatalogueId, number: u16
     Ok(message.state)
 }
 
-/// Sorts catalogues, the one that counts first. `claims` are the numbers of the claims on the vault.
+/// Sorts catalogues, the authoritative one first. `claims` are the numbers of the claims on the vault.
 ///
-/// A catalogue with a later claim comes first, as claims do, and then the one with the higher index of its cluster. A former
-/// writer may still put one while another cluster takes over. It never hides what the new owner decided, and the new owner
-/// continues from the former one's last catalogue. A cluster without a claim comes last, because that never happens honestly.
+/// The order is by claim, as claims rank, and then by the cluster's index, highest first.
+/// A former owner may still write a catalogue during a takeover, but that never hides the new owner's decisions.
+/// The new owner continues from the former one's last catalogue. A cluster without a claim comes last, because no honest writer lacks one.
 pub fn newest_first(mut catalogues: Vec<CatalogueId>, claims: &[(u64, ClusterId)]) -> Vec<CatalogueId> {
     let claim = |cluster| {
         claims
@@ -201,10 +196,8 @@ pub fn newest_first(mut catalogues: Vec<CatalogueId>, claims: &[(u64, ClusterId)
 }
 
 impl Catalogue {
-    /// Seals it for the store, under the name of `id`.
-    ///
-    /// # Errors
-    /// [`FormatError::TooLarge`] with more than [`HIDDEN_MAX`] points or [`CATALOGUE_PLAIN_MAX`] bytes, or when the key ring may not.
+    /// Seals the catalogue under the name of `id`.
+    /// Fails with [`FormatError::TooLarge`] above [`HIDDEN_MAX`] points or [`CATALOGUE_PLAIN_MAX`] bytes, or if the key ring may not seal.
     pub fn seal(&self, keyring: &Keyring, vault: VaultId, id: CatalogueId) -> Result<Bytes> {
         FormatError::check_bound("removed points in a catalogue", self.hidden.len(), HIDDEN_MAX)?;
         FormatError::check_bound("held points in a catalogue", self.held.len(), HELD_MAX)?;
@@ -265,10 +258,7 @@ impl Catalogue {
         )
     }
 
-    /// Opens the object of `id`.
-    ///
-    /// # Errors
-    /// When it is not a catalogue of this vault under that name, or damaged, or of a newer version.
+    /// Opens a stored catalogue. Fails if it belongs to another vault or `id`, is damaged, or has a newer version.
     pub fn open(keyring: &Keyring, vault: VaultId, id: CatalogueId, bytes: &[u8]) -> Result<Self> {
         let malformed = |why| FormatError::Malformed("catalogue", why);
         let (header, plain) = open_object(keyring, ObjectKind::Catalogue, vault, &id.object_name(), bytes)?;
@@ -340,13 +330,13 @@ impl Catalogue {
         })
     }
 
-    /// Whether a coordinator said something in it.
+    /// Whether the catalogue contains a coordinator's state.
     pub fn is_of_cluster(&self) -> bool {
         !self.cluster_state.is_empty() || !self.parts.is_empty()
     }
 }
 
-/// The reason of a hold without what is no text, as much of it as a catalogue has room for.
+/// Removes control characters from a hold's reason, and truncates it to `REASON_MAX` bytes.
 fn shortened(reason: &str) -> String {
     let mut text: String = reason.chars().filter(|c| !c.is_control()).collect();
     let end = (0..=REASON_MAX.min(text.len()))

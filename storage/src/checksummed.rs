@@ -1,4 +1,4 @@
-//! Counts the bytes of frames that tests have checksummed. Tests of searches through damaged packs bound this count.
+//! Counts checksummed frame bytes in tests, which use the count to bound the work of scanning damaged packs.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,7 +8,7 @@ pub(crate) fn add(bytes: usize) {
     BYTES.fetch_add(bytes, Ordering::Relaxed);
 }
 
-/// All bytes so far, in this process.
+/// Total for this process.
 pub(crate) fn bytes() -> usize {
     BYTES.load(Ordering::Relaxed)
 }

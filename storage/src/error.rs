@@ -1,4 +1,4 @@
-//! Errors of this crate. Each has a kind that says what helps, a chain that names the things involved, and one hint.
+//! Errors of this crate. Each has a kind that names the remedy, a chain that names the objects involved, and one hint.
 
 use tresor_vocabulary::failure::Kind;
 
@@ -7,13 +7,13 @@ use crate::index::IndexError;
 use crate::keys::KeyError;
 use crate::vault::VaultError;
 
-/// Bytes that are not what the format says. Names of objects are added by the caller ([`Doing::doing`]).
+/// Bytes that violate the format. The caller adds the object's name ([`Doing::doing`]).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    /// Fewer bytes than needed: the piece, the bytes needed, and those there.
+    /// The input is too short: the structure, the bytes needed, and the bytes present.
     #[error("{0} is incomplete: it has {2} bytes and needs {1}")]
     Truncated(&'static str, u64, u64),
-    /// Does not start as it must.
+    /// The magic bytes are wrong.
     #[error("{0} begins with foreign or overwritten bytes")]
     Magic(&'static str),
     /// A version, kind, codec or profile that this program does not know: the field and its value.
@@ -22,27 +22,26 @@ pub enum FormatError {
     /// A checksum differs.
     #[error("{0} has a wrong checksum")]
     Checksum(&'static str),
-    /// The piece belongs elsewhere: the field, as asked for and as found.
+    /// The structure belongs to another object: the field, its expected value, and its actual value.
     #[error("{0} is {2}, but should be {1}")]
     Mismatch(&'static str, String, String),
-    /// Over a bound of the format: the field, its value, and the bound.
+    /// A bound of the format is exceeded: the field, its value, and the bound.
     #[error("{0} is {1}, but the limit is {2}")]
     TooLarge(&'static str, u64, u64),
-    /// The authenticated encryption's tag is wrong: other bytes, another place or another key.
+    /// The authentication tag is wrong: the bytes were altered or moved, or the key is wrong.
     #[error("{0} fails authentication")]
     Authentication(&'static str),
-    /// A piece contradicts itself, and how.
+    /// A structure is inconsistent: its name, and the reason.
     #[error("{0}: {1}")]
     Malformed(&'static str, &'static str),
 }
 
-/// A length, count or version as errors name it.
+/// Converts a length, count or version for an error, saturating.
 fn number(value: impl TryInto<u64>) -> u64 {
     value.try_into().unwrap_or(u64::MAX)
 }
 
 impl FormatError {
-    /// The `N` bytes of a field.
     pub(crate) fn array<const N: usize>(what: &'static str, bytes: &[u8], why: &'static str) -> Result<[u8; N], Self> {
         bytes.try_into().map_err(|_| Self::Malformed(what, why))
     }
@@ -71,7 +70,6 @@ impl FormatError {
         }
     }
 
-    /// Refuses another version than the one that this program knows.
     pub(crate) fn check_version<V: Copy + PartialEq + Into<u64>>(
         what: &'static str,
         found: V,
@@ -90,7 +88,7 @@ impl FormatError {
         }
     }
 
-    /// What helps.
+    /// Classifies the error by its remedy.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Unsupported(..) => Kind::Unsupported,
@@ -102,22 +100,22 @@ impl FormatError {
 /// Any error of this crate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A store.
+    /// A store operation failed.
     #[error(transparent)]
     Backend(#[from] BackendError),
-    /// Bytes.
+    /// Bytes violate the format.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// Keys.
+    /// A key operation failed.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The index.
+    /// The chunk index failed.
     #[error(transparent)]
     Index(#[from] IndexError),
-    /// The vault as a whole.
+    /// An error that concerns the vault as a whole.
     #[error(transparent)]
     Vault(#[from] VaultError),
-    /// What was being done when it happened: `read footer of pack …`.
+    /// Adds the failed operation as context: `read footer of pack …`.
     #[error("{0}")]
     While(String, #[source] Box<Error>),
 }
@@ -126,7 +124,7 @@ pub enum Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// What helps.
+    /// Classifies the error by its remedy.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Backend(e) => e.kind(),
@@ -138,12 +136,12 @@ impl Error {
         }
     }
 
-    /// Whether something is not where it was looked for, or is damaged there. Another copy may help.
+    /// Whether the data is missing or corrupt in this location. Another copy may help.
     pub fn is_lost(&self) -> bool {
         matches!(self.kind(), Kind::Missing | Kind::Corrupt)
     }
 
-    /// Whether a store that did not answer may have it, and the others do not, or an index that did not answer may know where it is.
+    /// Whether an unreachable store may have the data that the others lack, or an unreachable index may know its location.
     pub fn is_unseen(&self) -> bool {
         match self {
             Self::Backend(BackendError::Unseen(..)) => true,
@@ -153,7 +151,7 @@ impl Error {
         }
     }
 
-    /// What a person can do, if the cause says more than the kind.
+    /// Returns a remedy for the user, if the cause says more than the kind.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
             Self::Backend(error) => error.reason().map(crate::backend::Reason::hint),
@@ -165,13 +163,13 @@ impl Error {
         }
     }
 
-    /// Whether nothing was there.
+    /// Whether the error's kind is `Missing`.
     pub fn is_missing(&self) -> bool {
         self.kind() == Kind::Missing
     }
 }
 
-/// Adds what was being done to an error.
+/// Adds the failed operation to an error, as context.
 pub trait Doing<T> {
     /// Wraps the error in [`Error::While`].
     fn doing(self, what: impl FnOnce() -> String) -> Result<T>;

@@ -1,4 +1,4 @@
-//! Reads and writes PEM (RFC 7468) with one label. Accepts only the form that we write, and clears its buffers.
+//! Encodes and decodes a single PEM block (RFC 7468). Accepts only the form that we write, and zeroizes its buffers.
 
 use zeroize::Zeroizing;
 
@@ -11,7 +11,7 @@ pub(crate) const PRIVATE_KEY: &str = "PRIVATE KEY";
 
 pub(crate) fn encode(label: &str, der: &[u8]) -> Zeroizing<String> {
     let base64 = der.len().div_ceil(3) * 4;
-    // Reserve everything at once, because a string that grows leaves copies that nobody clears.
+    // Reserve the full size, because a reallocation leaves copies that are not zeroized.
     let mut text = Zeroizing::new(String::with_capacity(base64 + base64 / LINE + 2 * label.len() + 40));
     text.push_str("-----BEGIN ");
     text.push_str(label);
@@ -36,7 +36,7 @@ pub(crate) fn encode(label: &str, der: &[u8]) -> Zeroizing<String> {
     text
 }
 
-/// Reads the only block of `text`. `None` if there is anything else than a block with that label and white space around it.
+/// Decodes the only block of `text`. Returns `None` unless `text` is one block with that label, with optional white space around it.
 pub(crate) fn decode(label: &str, text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let body = text
         .trim_ascii()
@@ -74,7 +74,7 @@ pub(crate) fn decode(label: &str, text: &str) -> Option<Zeroizing<Vec<u8>>> {
             (bits, digits) = (0, 0);
         }
     }
-    // Padding ends the text. Anything behind it was refused above, and an incomplete group is an error.
+    // Padding ends the text. The loop rejected data after it, and an incomplete group is an error.
     (digits == 0 && padding <= 2).then_some(der)
 }
 

@@ -1,4 +1,4 @@
-//! Finds in an error why a handshake was refused, however deep it is. The edge tells people, and decides whether trying again can help.
+//! Extracts the cause of a failed TLS handshake from an error chain. Callers report it, and decide whether a retry can help.
 
 use std::error::Error;
 use std::fmt;
@@ -8,27 +8,27 @@ use rustls::{AlertDescription, CertificateError};
 
 use super::verify::VerifyError;
 
-/// How many causes are looked through: a chain that refers to itself ends.
+/// Maximum number of error sources to follow, in case the chain has a cycle.
 const DEPTH_MAX: usize = 32;
 
 /// Why a handshake was refused.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Refusal {
-    /// Who answered has no certificate of the pinned authority.
+    /// The peer has no certificate from the pinned CA.
     Untrusted,
-    /// Who answered has one that is over, or the clock here is wrong.
+    /// The peer's certificate has expired, or the local clock is wrong.
     Expired,
-    /// The other side's certificate is not valid yet, or this machine's clock is wrong.
+    /// The peer's certificate is not valid yet, or the local clock is wrong.
     NotYetValid,
-    /// Who answered was removed from the cluster.
+    /// The peer was removed from the cluster.
     PeerRemoved,
-    /// Who answered is not who was wanted.
+    /// The peer is not the expected node.
     Peer(VerifyError),
-    /// The other side refuses us: this node was removed.
+    /// The peer rejects us, because this node was removed.
     Removed,
-    /// The other side refuses our certificate: over, of another authority, or of another cluster.
+    /// The peer rejects our certificate: it has expired, or is from another CA or cluster.
     CertificateRefused(AlertDescription),
-    /// The two sides have nothing in common, or one of them speaks something else.
+    /// The two sides share no TLS version or parameters, or one speaks another protocol.
     Protocol,
 }
 
@@ -60,7 +60,7 @@ pub fn refusal(error: &(dyn Error + 'static)) -> Option<Refusal> {
         if let Some(error) = error.downcast_ref::<VerifyError>() {
             return of_verify(error);
         }
-        // The custom error is what an `io::Error` means, and its `source` would skip it.
+        // `io::Error::source` would skip the wrapped error, so use `get_ref`.
         next = match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
             Some(inner) => Some(inner),
             None => error.source(),
@@ -96,7 +96,7 @@ fn of_rustls(error: &rustls::Error) -> Option<Refusal> {
             | Alert::CertificateExpired
             | Alert::CertificateUnknown
             | Alert::UnknownCA
-            // The authority has the same name but another key, so the signature is wrong.
+            // The CA has the same name but another key, so the signature is wrong.
             | Alert::DecryptError
             | Alert::AccessDenied),
         ) => Refusal::CertificateRefused(*alert),

@@ -9,15 +9,14 @@ use rustls::sign::CertifiedKey;
 
 use super::identity::{Identity, IdentityError};
 
-/// The identity of this process, shared by its acceptor and its connectors. A renewed one is used by every handshake that begins after
-/// [`Self::replace`]; connections that stand are left alone.
+/// The TLS identity of this process, shared by its acceptor and connectors. [`Self::replace`] affects only later handshakes.
 #[derive(Debug, Clone)]
 pub struct SharedIdentity {
     current: Arc<RwLock<Arc<Identity>>>,
 }
 
 impl SharedIdentity {
-    /// Begins with an identity.
+    /// Wraps the initial identity.
     pub fn new(identity: Identity) -> Self {
         Self {
             current: Arc::new(RwLock::new(Arc::new(identity))),
@@ -26,12 +25,12 @@ impl SharedIdentity {
 
     /// The identity that handshakes use now.
     pub fn current(&self) -> Arc<Identity> {
-        // Under this lock a pointer is copied or replaced, and nothing else. So no panic leaves it half done.
+        // The lock only guards copying or replacing a pointer, so poisoning is harmless.
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Takes a renewed one. Save it first: a process that dies in between would come back with the old one.
-    /// One of another node or another authority is refused: acceptors and connectors were made for this one.
+    /// Installs a renewed identity. Persist it first, or a crash would bring back the old one.
+    /// Rejects an identity of another node or CA, because acceptors and connectors were built for this one.
     pub fn replace(&self, identity: Identity) -> Result<(), IdentityError> {
         let current = self.current();
         if identity.name() != current.name() || identity.ca() != current.ca() {

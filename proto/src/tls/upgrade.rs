@@ -1,4 +1,4 @@
-//! TLS that begins in the midst of a connection, for clients of protocols that are not ours. NBD begins it by an option.
+//! Upgrades an open connection to TLS (STARTTLS) for third-party clients. NBD requests the upgrade with an option.
 
 use std::io;
 use std::sync::Arc;
@@ -11,21 +11,18 @@ use super::accept::config;
 use super::shared::SharedIdentity;
 use super::verify::{Ended, Revocations, VerifyError};
 
-/// Begins TLS on connections, with this node's identity.
+/// Accepts TLS upgrades with this node's identity.
 #[derive(Clone)]
 pub struct Upgrade(TlsAcceptor);
 
 impl Upgrade {
-    /// Prepares to accept. `revocations` is asked in every handshake.
+    /// Builds the acceptor. Every handshake checks `revocations`.
     pub fn new(identity: &SharedIdentity, revocations: Arc<dyn Revocations>) -> Result<Self, VerifyError> {
         let config = config(identity, revocations, Ended::Refused)?;
         Ok(Self(TlsAcceptor::from(Arc::new(config))))
     }
 
-    /// Does the handshake. It is given no time here.
-    ///
-    /// # Errors
-    /// Also when the client shows no certificate of the cluster: nobody else can tell who it is.
+    /// Runs the handshake, without a timeout. Fails if the client presents no certificate of the cluster, its only authentication.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsStream<S>> {
         let stream = self.0.accept(stream).await?;
         match stream.get_ref().1.peer_certificates() {
@@ -51,7 +48,7 @@ mod tests {
     use crate::tls::verify::{NothingRevoked, ServerVerifier, Trust};
     use crate::tls::{VERSIONS, provider};
 
-    /// A client as others are: it speaks of no protocol above TLS.
+    /// A third-party client, which offers no ALPN protocol.
     fn client(authority: &TestAuthority, shows: Option<&TestAuthority>) -> TlsConnector {
         let trust = Trust::exactly(authority.ca(), WORKER);
         let builder = ClientConfig::builder_with_provider(provider())
@@ -84,7 +81,7 @@ mod tests {
                 let name = ServerName::try_from("any.example").unwrap();
                 let mut stream = client(&authority, shows).connect(name, near).await?;
                 stream.write_all(b"hello").await?;
-                // A refusal comes after the client's own handshake.
+                // A rejection arrives after the client's side of the handshake has finished.
                 stream.read_u8().await
             };
             let accepts = async {

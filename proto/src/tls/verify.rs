@@ -1,4 +1,4 @@
-//! Checks the other side: webpki checks the chain against the one authority, and we check the name in the certificate.
+//! Verifies peers: webpki checks the chain against the cluster's CA, and this module checks the name in the certificate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,53 +16,53 @@ use super::certificate::{CaCertificate, CertificateError, Fingerprint, PeerCerti
 use super::name::{PeerName, Role};
 use super::provider;
 
-/// Why a peer is not believed.
+/// Why a peer failed verification.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum VerifyError {
-    /// The pinned authority did not make the certificate, or it is not good now.
+    /// The pinned CA did not issue the certificate, or the certificate is not valid now.
     #[error("check the certificate against the cluster's authority")]
     Chain(#[source] rustls::Error),
-    /// It is not one of a node.
+    /// The certificate is not a node certificate.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// The node is of another cluster.
+    /// The node belongs to another cluster.
     #[error("{found} belongs to another cluster than {}", hex(expected))]
     Cluster {
-        /// Who it is.
+        /// The name in the peer's certificate.
         found: PeerName,
         /// The cluster that was expected.
         expected: [u8; 16],
     },
-    /// The node is for something else.
+    /// The node has another role.
     #[error("{} answers, but a {expected} should", found.short())]
     Role {
-        /// Who it is.
+        /// The name in the peer's certificate.
         found: PeerName,
-        /// What was expected.
+        /// The expected role.
         expected: Role,
     },
-    /// The node is another of its kind.
+    /// The node has the right role but another id.
     #[error("{} answers, but number {expected} should", found.short())]
     Id {
-        /// Who it is.
+        /// The name in the peer's certificate.
         found: PeerName,
-        /// Which one was expected.
+        /// The expected node id.
         expected: u64,
     },
-    /// The node was removed from the cluster, or this certificate withdrawn.
+    /// The node was removed from the cluster, or this certificate was revoked.
     #[error("the certificate of {} is revoked", .0.short())]
     Revoked(PeerName),
     /// No certificate in the chain has the pinned fingerprint.
     #[error("the other side has no certificate from the authority with fingerprint {expected}")]
     Fingerprint {
-        /// What was pinned.
+        /// The pinned CA fingerprint.
         expected: Fingerprint,
     },
 }
 
 impl From<VerifyError> for rustls::Error {
     fn from(error: VerifyError) -> Self {
-        // This error decides which alert the other side gets. `certificate_revoked` tells a removed node what happened.
+        // This error selects the TLS alert for the peer. `certificate_revoked` tells a removed node what happened.
         Self::InvalidCertificate(match error {
             VerifyError::Chain(error) => return error,
             VerifyError::Certificate(CertificateError::Encoding(_)) => rustls::CertificateError::BadEncoding,
@@ -72,13 +72,13 @@ impl From<VerifyError> for rustls::Error {
     }
 }
 
-/// Which nodes were removed. It is asked in the midst of a handshake and with every request: it must neither block nor take long.
+/// The revocation list. It is checked during handshakes and on every request, so it must be fast and must not block.
 pub trait Revocations: Send + Sync + 'static {
     /// Whether this certificate, or its holder, is refused from now on.
     fn is_revoked(&self, peer: &PeerCertificate) -> bool;
 }
 
-/// For who cannot know: a worker's own listener, a program.
+/// An empty revocation list, for processes that lack the real one: a worker's own listener, or a client program.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NothingRevoked;
 
@@ -88,21 +88,21 @@ impl Revocations for NothingRevoked {
     }
 }
 
-/// Whom a client wants to talk to. Addresses play no part: they change, names do not.
+/// The peer that a client expects. Peers are identified by name, because addresses change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trust {
-    /// The pinned authority.
+    /// The pinned CA.
     pub ca: CaCertificate,
-    /// The cluster.
+    /// The expected cluster id.
     pub cluster: [u8; 16],
-    /// What the peer must be for.
+    /// The expected role.
     pub role: Role,
-    /// Which one, if any other will not do: a message of Raft is for one member.
+    /// The expected node id, if it matters: a Raft message is for one member.
     pub id: Option<u64>,
 }
 
 impl Trust {
-    /// Any coordinator of a cluster.
+    /// Trusts any coordinator of a cluster.
     pub fn any_coordinator(ca: CaCertificate, cluster: [u8; 16]) -> Self {
         Self {
             ca,
@@ -112,7 +112,7 @@ impl Trust {
         }
     }
 
-    /// One node and no other.
+    /// Trusts exactly one node.
     pub fn exactly(ca: CaCertificate, name: PeerName) -> Self {
         Self {
             ca,
@@ -122,7 +122,7 @@ impl Trust {
         }
     }
 
-    /// Compares a name with what is wanted.
+    /// Checks the cluster, role and id in a peer's name.
     pub fn check_name(&self, found: PeerName) -> Result<(), VerifyError> {
         match (self.cluster, self.role, self.id) {
             (expected, _, _) if found.cluster != expected => Err(VerifyError::Cluster { found, expected }),
@@ -133,7 +133,7 @@ impl Trust {
     }
 }
 
-/// Checks that an authority made this certificate for the use of a server, and that it is good now. There are no authorities in between.
+/// Checks that `ca` issued this certificate for server use, and that it is valid now. There are no intermediate CAs.
 pub(crate) fn check_chain(leaf: &CertificateDer<'_>, ca: &CaCertificate, now: UnixTime) -> Result<(), VerifyError> {
     let mut roots = RootCertStore::empty();
     roots.add(ca.der().clone()).map_err(VerifyError::Chain)?;
@@ -144,11 +144,11 @@ pub(crate) fn check_chain(leaf: &CertificateDer<'_>, ca: &CaCertificate, now: Un
 }
 
 fn refuse_tls12() -> rustls::Error {
-    // No configuration offers this, so nobody calls it.
+    // Unreachable: no configuration offers TLS 1.2.
     rustls::Error::General("TLS 1.2 is not spoken here".into())
 }
 
-/// The authority in a chain that has the pinned fingerprint, and the coordinator that it vouches for.
+/// Finds the CA with the pinned fingerprint in a chain, and verifies the coordinator's certificate against it.
 pub(crate) fn check_first_contact(
     leaf: &CertificateDer<'_>,
     others: &[CertificateDer<'_>],
@@ -166,11 +166,11 @@ pub(crate) fn check_first_contact(
     Ok((ca, peer))
 }
 
-/// A client's look at a server.
+/// Verifies a server's certificate on the client side.
 pub(crate) enum ServerVerifier {
-    /// Of a cluster that it knows.
+    /// The client knows the cluster and its CA.
     Known(Trust, Arc<dyn Revocations>),
-    /// Of which it knows only the authority's fingerprint.
+    /// The client knows only the CA's fingerprint.
     FirstContact(Fingerprint),
 }
 
@@ -228,18 +228,17 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// What a server does with certificates that are not in their time.
+/// How a server treats client certificates outside their validity period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// They are refused, whoever shows them.
     Refused,
-    /// Accepts expired certificates of workers. The connection still proves what a renewal needs: the client has the worker's private
-    /// key now. In TLS 1.3 it signs what both sides said in this handshake, so nothing recorded earlier proves anything, and no
-    /// session is resumed. Coordinators with an expired certificate are refused, because they have the authority and renew their own.
+    /// Accepts expired worker certificates, for renewal. The handshake still proves that the client has the worker's private key now.
+    /// In TLS 1.3 the client signs this handshake's transcript, so a replay fails, and no session is resumed.
+    /// Expired coordinator certificates are refused, because coordinators hold the CA and renew their own.
     WorkersLetIn,
 }
 
-/// A server's look at a client: no certificate is fine, a bad one is not.
+/// Verifies client certificates. A client may present none, but not an invalid one.
 pub(crate) struct ClientVerifier {
     chain: Arc<dyn ClientCertVerifier>,
     cluster: [u8; 16],
@@ -268,8 +267,7 @@ impl ClientVerifier {
         })
     }
 
-    /// Checks the chain at the present time. For an expired worker's certificate that is accepted, checks it at the
-    /// certificate's first second. Everything except the time must be right then, too.
+    /// Checks the chain at `now`. A tolerated expired worker certificate is checked at its `not_before`, so all other checks still apply.
     fn check_chain(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> Result<ClientCertVerified, rustls::Error> {
         let refused = match self.chain.verify_client_cert(leaf, &[], now) {
             Err(error) if self.ended == Ended::WorkersLetIn && is_of_another_time(&error) => error,
@@ -286,7 +284,7 @@ impl ClientVerifier {
     }
 }
 
-/// Whether a certificate was refused for no other reason than that it has ended, or is not good yet.
+/// Whether a certificate was refused only because it has expired or is not valid yet.
 fn is_of_another_time(error: &rustls::Error) -> bool {
     use rustls::CertificateError as Certificate;
     matches!(
@@ -407,7 +405,7 @@ mod tests {
             check(&theirs, &[&impostor.ca()]),
             Err(VerifyError::Fingerprint { expected: pinned })
         );
-        // Who shows the right authority without being vouched for by it.
+        // The peer presents the right CA, but that CA did not issue its certificate.
         assert!(matches!(
             check(&theirs, &[&impostor.ca(), &authority.ca()]),
             Err(VerifyError::Chain(_))

@@ -1,4 +1,4 @@
-//! Translates a store's answers for the rest of the program.
+//! Classifies the responses of object stores.
 //!
 //! object_store recognises a missing key, a taken name and a missing permission. All other errors are one variant whose cause
 //! is only in its text. So each request passes through [`Listening`]. It reads the status and the store's error code, and adds
@@ -36,7 +36,7 @@ pub(super) enum Verdict {
     Refused,
 }
 
-/// An answer that is no success, or that never came.
+/// An error response, or a request that got no response.
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
     pub(super) verdict: Verdict,
@@ -52,11 +52,11 @@ impl fmt::Display for Answer {
 
 impl Error for Answer {}
 
-/// Reads of an error's text at most.
+/// Maximum bytes to read of an error response's body.
 const BODY_MAX: usize = 64 << 10;
-/// Told of a text that is not in a store's own format.
+/// Maximum characters to report of a text from the store.
 const TEXT_MAX: usize = 200;
-/// Puts in a row that arrive incomplete. MinIO answers so while its disk is full, and a bad line does not do it each time.
+/// Consecutive `IncompleteBody` errors that mean a full store. MinIO answers so while its disk is full; a bad link does so only sometimes.
 const INCOMPLETE_MAX: u32 = 3;
 
 /// What a status and the store's error code mean. Codes of S3 and its relatives, Azure Blob and Google Cloud Storage.
@@ -68,7 +68,7 @@ fn judge(status: u16, code: &str) -> Verdict {
         (404, "NoSuchBucket" | "ContainerNotFound" | "ResourceNotFound" | "AccountNotFound") => Verdict::Refused,
         (404, _) => Verdict::Missing,
         (412, _) => Verdict::Exists,
-        // Two conditional puts of one name met, and neither succeeded. Or somebody is changing the bucket.
+        // Two conditional puts of one name conflicted, and neither succeeded. Or the bucket is being changed.
         (409, "ConditionalRequestConflict" | "OperationAborted" | "ContainerBeingDeleted" | "AccountBeingCreated") => {
             Verdict::Later
         }
@@ -84,7 +84,7 @@ fn judge(status: u16, code: &str) -> Verdict {
             Verdict::Full
         }
         (401 | 403, _) | (400, "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired") => Verdict::Denied,
-        // Bytes were changed or lost on the way.
+        // Bytes were corrupted or lost in transit.
         (
             400,
             "RequestTimeout"
@@ -101,17 +101,17 @@ fn judge(status: u16, code: &str) -> Verdict {
     }
 }
 
-/// What stands between `<tag>` and `</tag>`.
+/// Returns the text between `<tag>` and `</tag>`.
 fn element<'a>(body: &'a str, tag: &str) -> Option<&'a str> {
     let start = body.find(&format!("<{tag}>"))? + tag.len() + 2;
     let length = body[start..].find(&format!("</{tag}>"))?;
     Some(&body[start..start + length])
 }
 
-/// Status, code and message of an answer that is no success. Only those: an error's text may hold a signature or a key's id.
+/// Keeps only the status, code and message of an error response. The rest of the body may contain a signature or a key id.
 fn read_answer(status: u16, reason: &str, body: &str) -> Answer {
     let code = element(body, "Code").unwrap_or_default();
-    // The page of a proxy says no more than its status.
+    // A proxy's HTML error page adds nothing to its status.
     let is_plain = code.is_empty() && !body.to_ascii_lowercase().contains("<html");
     let message = element(body, "Message").unwrap_or(if is_plain { body } else { "" });
     let message: String = message
@@ -144,20 +144,20 @@ pub(super) struct Listener {
     known: Arc<Known>,
 }
 
-/// What a store has shown, also to the clients that fetch its credentials.
+/// State learned from a store's responses, shared with the clients that fetch its credentials.
 #[derive(Debug, Default)]
 struct Known {
-    /// The store, or the credentials' source, gave a good answer once: what fails from now on is not its address.
+    /// The store or the credentials service has answered successfully once, so later failures are not due to a wrong address.
     answered: AtomicBool,
-    /// Its bucket keeps objects for a time, and takes none without a checksum.
+    /// The bucket uses object lock, and rejects puts without a checksum.
     wants_digests: AtomicBool,
-    /// Puts that it called incomplete since the last good one.
+    /// `IncompleteBody` errors since the last successful put.
     incomplete: AtomicU32,
     counters: Arc<Counters>,
 }
 
 impl Listener {
-    /// For a store of this bucket or container. `host` is its own where no request has to name the bucket; `trust` says whom its certificate is believed.
+    /// `host` is the bucket's own host, if requests do not name the bucket. `trust` holds the extra trusted certificates.
     pub(super) fn new(bucket: &str, host: Option<String>, trust: Trust, counters: &Arc<Counters>) -> Self {
         Self {
             bucket: bucket.into(),
@@ -202,7 +202,7 @@ struct Listening {
 /// Whether a request is for the store: it names the bucket, or goes to the bucket's own host. Others fetch credentials.
 fn is_for_store(host: &str, path: &str, bucket: &str, own: Option<&str>) -> bool {
     let is_virtual = host.strip_prefix(bucket).is_some_and(|rest| rest.starts_with('.'));
-    // Use the last part, because some stores' paths begin with the account.
+    // Check two path segments, because some stores' paths begin with the account.
     is_virtual || own == Some(host) || path.split('/').skip(1).take(2).any(|part| part == bucket)
 }
 
@@ -223,7 +223,7 @@ impl Listening {
         let verdict = if broken.is_some_and(tls::is_lasting) {
             Verdict::Refused
         } else if !for_store && !answered {
-            // This machine is in no cloud, and neither the environment nor the configuration has a key.
+            // This host is not in a cloud, and neither the environment nor the configuration has a key.
             Verdict::Denied
         } else if kind == HttpErrorKind::Unknown && is_http && !answered {
             // Plain HTTP is not allowed, or the server does not speak HTTP.
@@ -294,7 +294,7 @@ impl Listening {
             self.note_lifecycle(response.headers(), is_read);
             return normalized(response, is_listing).await;
         }
-        // object_store asks for a machine's credentials in two ways, and the 403 tells it which one works.
+        // object_store requests instance credentials in two ways, and the 403 tells it which one works.
         if status.as_u16() < 400 || (!for_store && status.as_u16() == 403) {
             return Ok(response);
         }
@@ -323,8 +323,8 @@ impl Listening {
 
 #[async_trait]
 impl HttpService for Listening {
-    /// A digest is sent only where the store asked for one. Amazon takes a better checksum, which is signed; others refuse all puts with a header
-    /// that they do not know. A header that is not signed can be added here.
+    /// Adds `Content-MD5` only if the store demanded a checksum. The header is unsigned, so it can be added here.
+    /// Amazon gets a better, signed checksum instead. Other stores reject every put with a header that they do not know.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let Some(body) = request.extensions().get::<PacedBody>().cloned() else {
             return self.ask(request).await;
@@ -342,7 +342,7 @@ impl HttpService for Listening {
     }
 }
 
-/// Corrects a good response that object_store would refuse.
+/// Fixes a successful response that object_store would reject.
 async fn normalized(mut response: HttpResponse, is_listing: bool) -> Result<HttpResponse, HttpError> {
     // `rclone serve s3` sends the right range with status 200. object_store still compares the range with the one it asked for.
     if response.status() == StatusCode::OK && response.headers().contains_key(header::CONTENT_RANGE) {
@@ -391,7 +391,7 @@ pub(super) fn refine(operation: &'static str, name: &str, end: u64, error: &obje
     }
 }
 
-/// For errors without an answer: object_store's own, and those of a body that broke off.
+/// Classifies errors without an `Answer`: object_store's own, and interrupted response bodies.
 fn classify(error: &object_store::Error) -> Verdict {
     use object_store::Error as E;
     match error {

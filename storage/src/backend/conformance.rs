@@ -1,7 +1,6 @@
-//! What every store must do, as one suite: for tests, of every implementation and every wrapper of the port.
+//! Conformance test suite for every implementation and wrapper of `Backend`.
 //!
-//! It panics at the first thing that is wrong, as tests do. It works below a folder of its own with a random name, so it can be run against a
-//! real bucket, and removes what it made when it succeeds.
+//! It works under a random prefix, so it can run against a real bucket. It removes its objects when it succeeds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,13 +12,10 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use super::{Backend, BackendError};
 
-/// Large enough for several parts of anything that cuts bodies, and for any buffer.
+/// Larger than any buffer, and large enough to span several parts wherever a body is split.
 const LARGE: usize = 40 << 20;
 
-/// Runs the whole suite.
-///
-/// # Panics
-/// When the store does not keep to the port.
+/// Runs the whole suite, and panics at the first violation.
 pub async fn run(backend: Arc<dyn Backend>) {
     let suite = Suite::new(backend);
     suite.creates_and_reads().await;
@@ -43,7 +39,7 @@ struct Suite {
     folder: String,
 }
 
-/// Bytes that differ at every place and between two seeds.
+/// Pseudo-random bytes for a seed.
 fn pattern(seed: u8, length: usize) -> Bytes {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
@@ -143,7 +139,7 @@ impl Suite {
     async fn never_replaces(&self) {
         let (first, second) = (pattern(3, 100), pattern(4, 100));
         self.put("once", &first).await;
-        // Not the same bytes again: a wrapper that asks again after an unclear failure takes those for its own.
+        // Use different bytes: a wrapper that retries an ambiguous failure takes identical bytes for its own put.
         for bytes in [&second, &Bytes::new()] {
             let error = self
                 .backend
@@ -298,7 +294,7 @@ impl Suite {
         self.backend.delete(&name).await.expect("an object is deleted");
         missing(self.backend.read(&name, 10).await.expect_err("deleted"));
         self.backend.delete(&name).await.expect("twice too");
-        // A folder is no object.
+        // A directory is not an object.
         self.put("missing/b/c", &pattern(9, 10)).await;
         let folder = self.name("missing/b");
         assert!(matches!(

@@ -1,4 +1,4 @@
-//! A store for tests that is far away. It tells how many requests had to wait for one another.
+//! A test store with latency, which counts sequential round trips.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use super::{Backend, BackendError, Listed};
 
-/// How long a request takes. What is asked within this time is asked at once.
+/// Latency of each request. Requests that start within this time count as concurrent.
 const TURN: Duration = Duration::from_millis(30);
 
-/// Puts a store far away.
+/// Adds latency to a store.
 #[derive(Debug, Clone)]
 pub struct Far<B> {
     store: B,
@@ -24,13 +24,13 @@ pub struct Far<B> {
 }
 
 impl<B> Far<B> {
-    /// Counts from now on.
+    /// Wraps a store, with the count at zero.
     pub fn new(store: B) -> Self {
         let turns = Arc::default();
         Self { store, turns }
     }
 
-    /// The length of the longest row of requests in which each began after the end of the one before.
+    /// The length of the longest chain of requests in which each began after the previous one ended.
     pub fn turns(&self) -> u64 {
         self.turns.load(Ordering::Relaxed)
     }

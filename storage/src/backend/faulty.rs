@@ -1,7 +1,7 @@
-//! A store that fails on purpose: for tests, of this crate and of those above it.
+//! A store with fault injection, for the tests of this crate and its dependents.
 //!
-//! Faults come by seed, so that a failing test can be replayed, or at the k-th call, so that a test can walk through every step of a
-//! procedure: run it once to learn [`Faulty::calls`], then once for each k with [`Rule::call`].
+//! Faults are either seeded, so that a failing test can be replayed, or hit the k-th call.
+//! To fail every step of a procedure, run it once to get [`Faulty::calls`], then once for each k with [`Rule::call`].
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -17,51 +17,51 @@ use super::memory::join;
 use super::random::Random;
 use super::{Backend, BackendError, Listed};
 
-/// What goes wrong.
+/// The fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Fault {
-    /// The call is not done: 403.
+    /// The call is rejected with 403.
     Denied,
-    /// The call is not done: 404.
+    /// The call is rejected with 404.
     NotFound,
-    /// The call is not done: the name is said to be taken.
+    /// The call is rejected as if the object existed.
     Exists,
-    /// The call is not done: 503.
+    /// The call is rejected with 503.
     Unavailable,
-    /// The call is not done: no space.
+    /// The call is rejected for lack of space.
     Full,
-    /// The call is not done and never will be.
+    /// The call is rejected with a permanent error.
     Refused,
-    /// No answer, ever; the call is not done.
+    /// The call hangs forever and has no effect.
     Hang,
-    /// The call is done after a while.
+    /// The call runs after a delay.
     Slow(Duration),
-    /// The call is done and its answer lost: an unclear failure. A listing breaks off half way.
+    /// The call takes effect, but its response is lost. A listing breaks off halfway.
     LostAnswer,
-    /// The store lies: the last byte is missing, of what is put, read or measured; the last object of a listing.
+    /// Silently drops the last byte of a put, a read or a length, or the last object of a listing.
     Short,
-    /// The store lies: one bit is flipped, of what is put or read. Harmless elsewhere.
+    /// Silently flips one bit of a put or a read. Other calls are unaffected.
     Flipped,
-    /// The world stops before this call: it and all others fail from here on.
+    /// Simulates a crash before this call: it and all later calls fail.
     Crash,
-    /// The world stops after this call was done, before its answer.
+    /// Simulates a crash after this call took effect, but before its response.
     CrashAfter,
 }
 
-/// Calls that a rule is about.
+/// The calls that a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum On {
-    /// All of them.
+    /// All calls.
     Any,
-    /// Creating.
+    /// `create` and `overwrite`.
     Put,
-    /// Reading, also of ranges.
+    /// `read` and `read_range`.
     Read,
-    /// Asking for a length.
+    /// `length` calls.
     Length,
-    /// Listing.
+    /// `list` calls.
     List,
-    /// Deleting.
+    /// `delete` calls.
     Delete,
 }
 
@@ -72,7 +72,7 @@ enum When {
     Chance(f64),
 }
 
-/// When a fault strikes. Of several rules the first that strikes counts.
+/// When to inject a fault. If several rules fire, the first one wins.
 #[derive(Debug, Clone)]
 pub struct Rule {
     fault: Fault,
@@ -93,28 +93,28 @@ impl Rule {
         }
     }
 
-    /// At every call.
+    /// Fires at every call.
     pub fn always(fault: Fault) -> Self {
         Self::new(fault, When::Always)
     }
 
-    /// At the k-th call (from 0) of those the rule is about.
+    /// Fires at the k-th matching call, counted from 0.
     pub fn call(k: u64, fault: Fault) -> Self {
         Self::new(fault, When::Call(k))
     }
 
-    /// With a probability, by the store's seed.
+    /// Fires with a probability, using the store's seed.
     pub fn chance(probability: f64, fault: Fault) -> Self {
         Self::new(fault, When::Chance(probability))
     }
 
-    /// Only at such calls.
+    /// Restricts the rule to one kind of call.
     pub fn on(mut self, on: On) -> Self {
         self.on = on;
         self
     }
 
-    /// Only at names (or prefixes) that begin so.
+    /// Restricts the rule to names and listing prefixes that begin with `prefix`.
     pub fn below(mut self, prefix: &str) -> Self {
         self.below = prefix.into();
         self
@@ -140,7 +140,7 @@ struct State {
     trace: Vec<String>,
 }
 
-/// The store under it, with faults.
+/// Wraps a store and injects faults.
 #[derive(Debug)]
 pub struct Faulty<B> {
     inner: B,
@@ -149,7 +149,7 @@ pub struct Faulty<B> {
 }
 
 impl<B: Backend> Faulty<B> {
-    /// Without faults so far.
+    /// Wraps a store, initially without rules.
     pub fn new(inner: B, seed: u64) -> Self {
         let state = State {
             rules: Vec::new(),
@@ -169,27 +169,27 @@ impl<B: Backend> Faulty<B> {
         self
     }
 
-    /// The store under it.
+    /// The wrapped store.
     pub fn inner(&self) -> &B {
         &self.inner
     }
 
-    /// Calls so far, those that failed too.
+    /// Number of calls so far, including failed ones.
     pub fn calls(&self) -> u64 {
         self.lock().trace.len() as u64
     }
 
-    /// The calls so far, as `put NAME`: for the text of a failed test.
+    /// The calls so far, as `put NAME`, for the message of a failed test.
     pub fn trace(&self) -> Vec<String> {
         self.lock().trace.clone()
     }
 
-    /// Whether the world stopped.
+    /// Whether a simulated crash has happened.
     pub fn is_crashed(&self) -> bool {
         self.crashed.load(SeqCst)
     }
 
-    /// Drops all rules and lets a stopped world go on.
+    /// Removes all rules and ends a simulated crash.
     pub fn heal(&self) {
         self.lock().rules.clear();
         self.crashed.store(false, SeqCst);
@@ -206,7 +206,7 @@ impl<B: Backend> Faulty<B> {
         if self.is_crashed() {
             return Err(crashed(operation, name));
         }
-        // Every rule sees every call, also after one struck: each counts for itself.
+        // Every rule sees every call, even after another one fired, because each keeps its own count.
         let mut fault = None;
         for rule in rules {
             if rule.strikes(on, name, random) {
@@ -220,7 +220,7 @@ impl<B: Backend> Faulty<B> {
         Ok(fault)
     }
 
-    /// What the fault does before the call.
+    /// Applies the faults that act before the call.
     async fn before(&self, fault: Option<Fault>, operation: &'static str, name: &str) -> Result<(), BackendError> {
         let source = || "a fault on purpose".into();
         let name = name.to_owned();
@@ -240,7 +240,7 @@ impl<B: Backend> Faulty<B> {
         }
     }
 
-    /// What the fault does to an answer. A world that stopped meanwhile answers nobody.
+    /// Applies the fault to a result. After a crash, calls in flight fail, too.
     fn after<T>(
         &self,
         fault: Option<Fault>,

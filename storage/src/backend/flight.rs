@@ -1,8 +1,8 @@
-//! Limits how many requests to a store run at the same time, and ends requests that make no progress.
+//! Limits concurrent requests to a store, and times out stalled requests.
 //!
-//! A request first gets a permit for its bytes, then one for itself, and then waits for the job's limits. Requests wait
-//! in turn, and return their permits when they end or are dropped. A request fails if no byte has moved for some time, so
-//! a slow line does no harm. Waiting for limits and permits does not count, because the store is not to blame for that.
+//! A request acquires a byte permit, then a request permit, and then waits for the job's limits. Waiting is FIFO.
+//! Permits are released on completion or drop. The timeout counts only time without progress, so a slow link does no harm.
+//! Waiting for limits and permits does not count, because the store does not cause it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::{Backend, BackendError, Listed, delete_each};
 use crate::bounds;
 use crate::throttle::{Pace, Progress};
 
-/// What one store may be asked at once, and how long it may take.
+/// Concurrency limits and the timeout of one store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlightBounds {
     /// Requests in flight.
@@ -27,13 +27,13 @@ pub struct FlightBounds {
     pub read_bytes: usize,
     /// Bytes of puts in flight.
     pub put_bytes: usize,
-    /// How long a store may take to answer, or to take or give more of a transfer.
+    /// How long a store may take to respond, and how long a transfer may stall.
     pub deadline: Duration,
-    /// The slowest line, in bytes a second. It decides how much longer to wait for the data in buffers on the way to the store.
+    /// The slowest supported link, in bytes per second. It sets the extra time for draining send buffers.
     pub speed_min: u64,
 }
 
-/// How much of a request is in buffers on the way to a store: those of the HTTP client (400 kB and a slice), and the system's.
+/// Bytes of a request that send buffers may hold: the HTTP client's (400 kB and a slice) and the kernel's.
 const BUFFERED_MAX: u64 = 1 << 20;
 
 impl Default for FlightBounds {
@@ -49,20 +49,20 @@ impl Default for FlightBounds {
 }
 
 impl FlightBounds {
-    /// How long a request that moves `bytes` in all may stand still.
+    /// How long a request of `bytes` in total may make no progress.
     pub fn silence_max(&self, bytes: u64) -> Duration {
         let buffered = Duration::from_secs(bytes.min(BUFFERED_MAX) / self.speed_min.max(1));
         self.deadline.saturating_add(buffered)
     }
 }
 
-/// A read of unknown size first gets a permit for this much. So many small objects can be read at once, and a large one costs a second request.
+/// Initial byte permit for a read of unknown size. Many small objects can be read at once, and a large one costs a second request.
 const READ_FIRST: usize = 1 << 20;
 
-/// Names that a store lists in one answer: S3, Azure and Google give a thousand or more.
+/// Names per page of a listing. S3, Azure and Google return a thousand or more.
 const LISTED_PER_REQUEST: usize = 1000;
 
-/// What may be in flight still.
+/// The available permits.
 #[derive(Debug)]
 pub(super) struct Flight {
     requests: Semaphore,
@@ -80,23 +80,23 @@ impl Flight {
     }
 }
 
-/// Keeps the store under it within [`FlightBounds`].
+/// Keeps the wrapped store within [`FlightBounds`].
 pub struct Bounded<B> {
     inner: B,
     bounds: FlightBounds,
     shared: Arc<Flight>,
-    /// A store for a job with its own limits. The job may be slow, and must not block permits that other jobs wait for.
+    /// Separate permits for a job with its own limits. Such a job may be slow, and must not hold permits that other jobs wait for.
     own: Flight,
     pace: Pace,
 }
 
 impl<B: Backend> Bounded<B> {
-    /// Bounds of its own: two wrappers of one store do not know of each other.
+    /// Wraps a store with private permits, which other wrappers of that store do not share.
     pub fn new(inner: B, bounds: FlightBounds) -> Self {
         Self::sharing(inner, bounds, Arc::new(Flight::new(bounds)), Pace::default())
     }
 
-    /// Bounds that are shared, for a job with these throttles.
+    /// Wraps a store with shared permits, for a job with these throttles.
     pub(super) fn sharing(inner: B, bounds: FlightBounds, shared: Arc<Flight>, pace: Pace) -> Self {
         Self {
             inner,
@@ -158,7 +158,7 @@ impl<B: Backend> Bounded<B> {
     }
 }
 
-/// Waits in turn for `count` permits of `total`; a single request larger than all of them takes all.
+/// Acquires `count` permits in FIFO order. A request for more than `total` takes all of them.
 async fn take(permits: &Semaphore, count: usize, total: usize) -> SemaphorePermit<'_> {
     let count = count.min(total).clamp(1, u32::MAX as usize) as u32;
     permits
@@ -185,7 +185,7 @@ impl<B: Backend> Backend for Bounded<B> {
 
     async fn read(&self, name: &str, max: usize) -> Result<Bytes, BackendError> {
         match self.read_at_most(name, max.min(READ_FIRST)).await {
-            // The body was refused unread. Now it is known how much room it needs.
+            // The body was not read. Retry with a permit for the length that is now known.
             Err(BackendError::TooLarge(_, length, ..)) => {
                 BackendError::check_length(name, length, max)?;
                 self.read_at_most(name, length as usize).await
@@ -205,8 +205,7 @@ impl<B: Backend> Backend for Bounded<B> {
         self.within("read", name, 0, self.inner.length(name)).await
     }
 
-    /// Holds a permit while the store is asked for more, but never while the caller works. Otherwise a caller that
-    /// reads what it lists would wait for itself.
+    /// Holds a permit only while it polls the store. Otherwise a caller that reads the listed objects could deadlock.
     fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
         let prefix = prefix.to_owned();
         let listed = self.inner.list(&prefix);
@@ -255,7 +254,7 @@ mod tests {
     use crate::backend::faulty::{Fault, Faulty, Rule};
     use crate::backend::{Counters, Memory, Metered};
 
-    /// Remembers how many requests, and how many bytes of reads, were in flight at most.
+    /// Records the peak number of requests and of read bytes in flight.
     #[derive(Default)]
     struct Watched {
         memory: Memory,
@@ -335,7 +334,7 @@ mod tests {
             result.unwrap();
         }
         assert_eq!(watched.bytes_most.load(SeqCst), 800);
-        // One that is larger than the bound goes alone.
+        // A request that is larger than the bound runs alone.
         for result in join_all((0..3).map(|_| store.read_range("a", 0..5000))).await {
             result.unwrap();
         }
@@ -391,7 +390,7 @@ mod tests {
         assert!(matches!(listed.as_slice(), [Err(BackendError::Unavailable(..))]));
     }
 
-    /// Takes and gives a slice every so often, and stops after so many.
+    /// Transfers one slice per interval, and stalls after a given number.
     struct Slow {
         memory: Memory,
         pause: Duration,

@@ -1,8 +1,8 @@
-//! A store for tests of the write order. At a crash it forgets everything that was not synced.
+//! A store for write-order tests. A simulated crash may lose anything that was not synced.
 //!
-//! As on a disk, others see an object as soon as its put has begun to show, but it is safe only when the put has
-//! returned. Each put needs a number of turns that the seed chooses. So puts that nobody waited for become safe in
-//! another order than they began. After [`Forgetful::crash`], a missing or early step shows.
+//! As on a disk, an object is visible once its put has begun, but durable only when the put has returned.
+//! Each put takes a seeded number of scheduler turns, so puts that nobody awaited become durable out of order.
+//! [`Forgetful::crash`] then exposes a missing or early step.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use super::memory::{cut, join};
 use super::random::Random;
 use super::{Backend, BackendError, Listed, check_name, check_prefix};
 
-/// Turns that a put or a delete takes at most to become safe.
+/// Maximum scheduler turns until a put or a delete is durable.
 const TURNS_MAX: u64 = 8;
 
 #[derive(Debug)]
@@ -29,20 +29,20 @@ struct Object {
 #[derive(Debug)]
 struct State {
     objects: BTreeMap<String, Object>,
-    /// Deleted, but not yet for good.
+    /// Objects whose deletion is not durable yet.
     leaving: BTreeMap<String, Bytes>,
     boots: u64,
     random: Random,
 }
 
-/// Objects in memory that know whether they are safe.
+/// An in-memory store that tracks which objects are durable.
 #[derive(Debug)]
 pub struct Forgetful {
     state: Mutex<State>,
 }
 
 impl Forgetful {
-    /// An empty store; the seed decides how long puts take and what a crash spares.
+    /// Creates an empty store. The seed decides how long puts take and what survives a crash.
     pub fn new(seed: u64) -> Self {
         let state = State {
             objects: BTreeMap::new(),
@@ -55,7 +55,7 @@ impl Forgetful {
         }
     }
 
-    /// The power goes and comes back: calls under way fail; of what was not safe each object may be there or not.
+    /// Simulates a power failure. Calls in flight fail, and each change that was not durable survives or not at random.
     pub fn crash(&self) {
         let State {
             objects,
@@ -75,7 +75,7 @@ impl Forgetful {
         }
     }
 
-    /// Names of objects that a crash may take.
+    /// Names of the objects that are not durable yet.
     pub fn unsafe_names(&self) -> Vec<String> {
         self.lock()
             .objects
@@ -99,7 +99,7 @@ impl Forgetful {
             .ok_or_else(|| BackendError::NotFound(name.into()))
     }
 
-    /// Lets others go first, then ends the call in the same life of the store, or fails it.
+    /// Yields `turns` times, then completes the call. Fails if the store crashed meanwhile.
     async fn settle(
         &self,
         operation: &'static str,
@@ -153,7 +153,7 @@ impl Backend for Forgetful {
             (state.boots, state.random.below(TURNS_MAX))
         };
         let bytes = join(buffers);
-        // Until then the old one is there.
+        // The old object stays visible until the put completes.
         self.settle("put", name, boot, turns, |state| {
             state.objects.insert(name.into(), Object { bytes, is_safe: true });
         })

@@ -4,13 +4,13 @@
 
 use object_store::path::Path;
 
-/// The element of one object, and that of its name: of S3 and Google, and of Azure.
+/// XML tags of an object and of its name: first for S3 and Google, then for Azure.
 const ELEMENTS: [[&str; 4]; 2] = [
     ["<Contents>", "</Contents>", "<Key>", "</Key>"],
     ["<Blob>", "</Blob>", "<Name>", "</Name>"],
 ];
 
-/// The page without objects whose names are no valid paths.
+/// Returns the page without the objects whose names are not valid paths.
 pub(super) fn without_invalid_names(page: &str) -> String {
     let [open, close, name_open, name_close] = ELEMENTS[usize::from(page.contains(ELEMENTS[1][0]))];
     let mut kept = String::with_capacity(page.len());
@@ -21,7 +21,7 @@ pub(super) fn without_invalid_names(page: &str) -> String {
         let name = object
             .split_once(name_open)
             .and_then(|(_, name)| name.split_once(name_close));
-        // Control characters arrive as character references. No name of a vault has an entity.
+        // Control characters arrive as character references. No object name in a vault contains an XML entity.
         let is_valid = name.is_some_and(|(name, _)| !name.contains('&') && Path::parse(name).is_ok());
         kept.push_str(before);
         if is_valid {

@@ -1,4 +1,4 @@
-//! Objects in this process's memory: `memory://NAME`, and the store of most tests.
+//! An in-memory store: `memory://NAME`. Most tests use it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 
 use super::{Backend, BackendError, Listed, check_name, check_prefix, range_length};
 
-/// A store of this process. Clones share their objects.
+/// An in-memory store. Clones share their objects.
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
     objects: Arc<Mutex<BTreeMap<String, Bytes>>>,
@@ -20,12 +20,12 @@ pub struct Memory {
 static NAMED: LazyLock<Mutex<HashMap<String, Memory>>> = LazyLock::new(Mutex::default);
 
 impl Memory {
-    /// An empty store of its own.
+    /// Creates an empty, unnamed store.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The one store of that name in this process, made at first use.
+    /// Returns the process-wide store of that name, and creates it at first use.
     pub fn named(name: &str) -> Self {
         NAMED
             .lock()
@@ -35,18 +35,18 @@ impl Memory {
             .clone()
     }
 
-    /// All objects. For tests that compare or carry over a whole store.
+    /// Returns all objects, for tests that compare or copy a whole store.
     pub fn objects(&self) -> BTreeMap<String, Bytes> {
         self.lock().clone()
     }
 
-    /// Puts or replaces an object behind the port's back. For tests that damage a store.
+    /// Inserts or replaces an object without any check, for tests that corrupt a store.
     pub fn replace(&self, name: &str, bytes: impl Into<Bytes>) {
         self.lock().insert(name.into(), bytes.into());
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
-        // No change of the map is ever half done when its holder panics.
+        // A panic never leaves the map half updated.
         self.objects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -59,7 +59,7 @@ impl Memory {
     }
 }
 
-/// One object of buffers: the memory of a single buffer is shared, several are copied together.
+/// Concatenates buffers. A single buffer is not copied.
 pub(super) fn join(buffers: &[Bytes]) -> Bytes {
     match buffers {
         [one] => one.clone(),
@@ -67,13 +67,12 @@ pub(super) fn join(buffers: &[Bytes]) -> Bytes {
     }
 }
 
-/// The bytes of a range, or the error that says why not.
 pub(super) fn cut(name: &str, object: &Bytes, range: &Range<u64>) -> Result<Bytes, BackendError> {
     range_length(name, range)?;
     if range.end > object.len() as u64 {
         return Err(BackendError::Range(name.into(), range.end));
     }
-    // Not beyond the object, which is in memory.
+    // The range is inside the object, so it fits `usize`.
     Ok(object.slice(range.start as usize..range.end as usize))
 }
 

@@ -13,7 +13,7 @@ use tresor_vocabulary::counts::Requests;
 
 use super::{Backend, BackendError, Listed, delete_each};
 
-/// What a store was asked so far, counted as it happens. [`Counters::snapshot`] reads it.
+/// Live request counters of a store. [`Counters::snapshot`] reads them.
 #[derive(Debug, Default)]
 pub struct Counters(Mutex<Counts>);
 
@@ -24,16 +24,16 @@ pub(super) struct Counts {
     pub(super) lifecycle: Lifecycle,
 }
 
-/// What a bucket does with objects by itself, as the headers of its responses show.
+/// A bucket's versioning and lifecycle rules, as its response headers show them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lifecycle {
-    /// It keeps versions, so a deletion frees no space.
+    /// The bucket keeps versions, so a deletion frees no space.
     pub has_versions: bool,
-    /// The day on which a rule deletes an object, in the store's words.
+    /// The date on which a lifecycle rule deletes an object, as the store formats it.
     pub expiry: Option<String>,
 }
 
-/// Where requests of a kind are counted, and the time that they took.
+/// Selects the count and the total duration for one kind of request.
 type Kind = fn(&mut Counts) -> (&mut u64, &mut u64);
 
 const PUTS: Kind = |counts| (&mut counts.traffic.puts, &mut counts.times.put_micros);
@@ -41,33 +41,33 @@ const GETS: Kind = |counts| (&mut counts.traffic.gets, &mut counts.times.get_mic
 const HEADS: Kind = |counts| (&mut counts.traffic.heads, &mut counts.times.head_micros);
 const DELETES: Kind = |counts| (&mut counts.traffic.deletes, &mut counts.times.delete_micros);
 
-/// How long finished requests took, and how many are still running. Listings have no time, because their reader decides how long they take.
+/// Durations of finished requests, and the number still running. Listings are not timed, because their consumer sets the pace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Times {
-    /// Requests on their way now.
+    /// Requests in flight now.
     pub in_flight: u64,
-    /// Microseconds of puts, all together.
+    /// Total microseconds of puts.
     pub put_micros: u64,
-    /// Of reads.
+    /// Total microseconds of reads.
     pub get_micros: u64,
-    /// Of questions for a length.
+    /// Total microseconds of length (HEAD) requests.
     pub head_micros: u64,
-    /// Of deletes.
+    /// Total microseconds of deletes.
     pub delete_micros: u64,
 }
 
-/// Counts of one moment; plain numbers.
+/// A snapshot of a store's request counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Puts that went out, repeated ones too.
+    /// Puts sent, including retries.
     pub puts: u64,
-    /// Reads of objects or ranges that went out.
+    /// Whole and ranged reads sent.
     pub gets: u64,
-    /// Questions for a length.
+    /// Length (HEAD) requests sent.
     pub heads: u64,
-    /// Listings begun: one each, however many pages the store cut it into.
+    /// Listings started, regardless of their number of pages.
     pub lists: u64,
-    /// Deletes that went out. One may be of many objects.
+    /// Delete requests sent. One request may cover many objects.
     pub deletes: u64,
     /// Bytes of puts that succeeded.
     pub bytes_put: u64,
@@ -75,35 +75,35 @@ pub struct Traffic {
     pub bytes_got: u64,
     /// Requests repeated after an error.
     pub retries: u64,
-    /// Requests given up before an answer: by a deadline, or because the caller stopped.
+    /// Requests that timed out or were cancelled before a response.
     pub abandoned: u64,
-    /// Answers by what they said.
+    /// Failed requests, by cause.
     pub errors: Errors,
 }
 
-/// Errors answered, by cause.
+/// Counts of failed requests, by cause.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Errors {
     /// No such object.
     pub missing: u64,
-    /// The name is taken.
+    /// The object already exists.
     pub exists: u64,
-    /// Shorter or larger than asked for.
+    /// The object is shorter or larger than requested.
     pub malformed: u64,
     /// No permission.
     pub denied: u64,
-    /// Of those: the object is archived.
+    /// The subset of `denied` in which the object is archived.
     pub archived: u64,
     /// No space.
     pub full: u64,
-    /// May work later.
+    /// Transient errors.
     pub unavailable: u64,
-    /// Will not work.
+    /// Permanent errors.
     pub refused: u64,
 }
 
 impl Traffic {
-    /// All requests that went out.
+    /// Total number of requests sent.
     pub fn requests(&self) -> u64 {
         self.puts + self.gets + self.heads + self.lists + self.deletes
     }
@@ -127,7 +127,7 @@ impl Counters {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The counts of now. A request under way is counted already, but not yet its bytes or its error.
+    /// Returns the current counts. A request in flight is already counted, but not yet its bytes or its error.
     pub fn snapshot(&self) -> Traffic {
         self.now().traffic
     }
@@ -142,7 +142,7 @@ impl Counters {
         self.now().times
     }
 
-    /// Counts an error, and says in a word what it is.
+    /// Counts an error, and returns its label.
     fn count_error(&self, error: &BackendError) -> &'static str {
         let mut now = self.now();
         let errors = &mut now.traffic.errors;
@@ -163,7 +163,7 @@ impl Counters {
     }
 }
 
-/// A request on its way, counted as abandoned unless it came to its end.
+/// A request in flight. If it is dropped before it ends, it counts as abandoned.
 struct Pending<'a> {
     counters: &'a Counters,
     has_ended: bool,
@@ -187,7 +187,7 @@ impl Drop for Pending<'_> {
     }
 }
 
-/// Counts each request that reaches the store under it.
+/// Counts each request that reaches the wrapped store.
 pub struct Metered<B> {
     inner: B,
     counters: Arc<Counters>,
@@ -233,7 +233,7 @@ impl<B: Backend> Metered<B> {
     }
 }
 
-/// The span of a request. It has the kind and the purpose, but never a name or an address. Without a listener there is none.
+/// Creates a request's span, with its kind and object class, but never a name or an address. Without a subscriber there is no span.
 fn span(kind: &'static str, name: &str) -> Span {
     tracing::debug_span!(
         "store",
@@ -244,7 +244,7 @@ fn span(kind: &'static str, name: &str) -> Span {
     )
 }
 
-/// What an object is of, by its name: `packs`, `points`, …
+/// The first segment of an object's name: `packs`, `points`, …
 fn class(name: &str) -> &str {
     name.split_once('/').map_or(name, |(class, _)| class)
 }
@@ -284,7 +284,7 @@ impl<B: Backend> Backend for Metered<B> {
     fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
         let mut begun = false;
         let listed = self.inner.list(prefix);
-        // Count it when somebody first reads from it. A listing that nobody reads sends no request.
+        // Count the listing at its first poll, because it sends no request before.
         futures::stream::unfold(listed, move |mut listed| {
             if !std::mem::replace(&mut begun, true) {
                 self.counters.now().traffic.lists += 1;

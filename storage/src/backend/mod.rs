@@ -1,9 +1,9 @@
 //! Object stores, as the rest of the crate uses them.
 //!
-//! An object is created once and completely, and never renamed. Only damage is overwritten. Read [`Backend`], then
-//! `open` (from a URL to a store), `file` and `object` (the real stores). `remote`, `renewal`, `answer` and `tls` are
-//! parts of `object`. The wrappers are `metered`, `flight` and `retry`, and `copies` makes one of several. `relay` reads a store that
-//! only others reach. Each store applies the limits of jobs ([`crate::throttle`]) in its own way: `file`, `transport`, `paced`.
+//! An object is created once, atomically, and never renamed. Only damaged objects are overwritten.
+//! Read [`Backend`], then `open` (from a URL to a store), `file` and `object` (the real stores). `remote`, `renewal`, `answer` and `tls` are
+//! parts of `object`. The wrappers are `metered`, `flight` and `retry`, and `copies` combines several stores. `relay` reads a store through
+//! other processes. Each store applies the limits of jobs ([`crate::throttle`]) in its own way: `file`, `transport`, `paced`.
 //! [`faulty`], [`forgetful`], [`far`] and [`conformance`] are for tests, also in other crates.
 
 pub mod conformance;
@@ -57,28 +57,28 @@ pub use retry::{RetryPolicy, Retrying, plan_retry};
 /// One object of a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name, from the vault's root.
+    /// The object's name, relative to the vault's root.
     pub name: String,
-    /// Its length, bytes.
+    /// The object's length in bytes.
     pub length: u64,
 }
 
-/// Why a store did not do what it should. Most variants have three parts: the action (`put`, `read`, …), the object or prefix, and the store's words.
+/// Why a store operation failed. Most variants hold the operation (`put`, `read`, …), the object or prefix, and the store's own error.
 #[derive(Debug, thiserror::Error)]
 pub enum BackendError {
     /// There is no such object.
     #[error("object {0} not found")]
     NotFound(String),
-    /// A store that did not answer may have the object, and the others do not. Only a vault with several stores says this.
+    /// The reachable stores lack the object, but an unreachable one may have it. This occurs only in a vault with several stores.
     #[error("object {0} may be in a store that does not answer")]
     Unseen(String, #[source] Cause),
-    /// A create-only put met an object of that name.
+    /// A create-only put found an existing object of that name.
     #[error("object {0} exists")]
     Exists(String),
-    /// The object ends before the range does, which ends at that byte.
+    /// The object is shorter than the requested range, which ends at the given byte.
     #[error("object {0} is shorter than byte {1}")]
     Range(String, u64),
-    /// The object is larger than the caller takes: its length, and the bound.
+    /// The object is larger than the caller accepts: its length, and the limit.
     #[error("object {0} has {1} bytes, but the limit is {2}")]
     TooLarge(String, u64, u64),
     /// No permission (401, 403, EACCES, EPERM, EROFS).
@@ -87,21 +87,20 @@ pub enum BackendError {
     /// No space (ENOSPC, EDQUOT, 507).
     #[error("the store is full: could not {0} {1}")]
     Full(&'static str, String, #[source] Cause),
-    /// Time-out, throttling, 5xx, a broken connection: may work later.
+    /// A transient error: a timeout, throttling, 5xx, or a broken connection.
     #[error("the store failed to {0} {1}")]
     Unavailable(&'static str, String, #[source] Cause),
-    /// Anything that will not work as asked (a missing bucket, a bad endpoint, a malformed answer).
+    /// A permanent error, such as a missing bucket, a bad endpoint, or a malformed response.
     #[error("the store refused to {0} {1}")]
     Refused(&'static str, String, #[source] Cause),
-    /// The folder of a store is not there. A disk may be mounted later, or on another machine.
+    /// The store's directory does not exist. Its disk may be mounted later, or on another host.
     #[error("store {0}: the folder does not exist; check that its disk is mounted")]
     NoFolder(String),
-    /// The URL or the configuration of that store is wrong, and why.
+    /// The store's URL or configuration is invalid: the URL, and the reason.
     #[error("store {0}: {1}")]
     Configuration(String, String),
 }
 
-/// What a store said.
 pub(crate) type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 impl BackendError {
@@ -113,7 +112,7 @@ impl BackendError {
         Self::Unavailable(operation, name.into(), source.into())
     }
 
-    /// Refuses an object that is longer than the caller takes.
+    /// Rejects an object that is longer than `max`.
     pub(crate) fn check_length(name: &str, length: u64, max: usize) -> Result<(), Self> {
         if length <= max as u64 {
             return Ok(());
@@ -121,7 +120,7 @@ impl BackendError {
         Err(Self::TooLarge(name.into(), length, max as u64))
     }
 
-    /// What helps.
+    /// Classifies the error by its remedy.
     pub fn kind(&self) -> Kind {
         match self {
             Self::NotFound(..) | Self::NoFolder(..) => Kind::Missing,
@@ -142,43 +141,30 @@ impl BackendError {
 /// and may drop their futures. A dropped put may or may not have happened, and leaves nothing else that a reader could see.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// Creates the object, durable when this returns.
-    ///
-    /// The buffers are put as one object; they are not copied.
-    ///
-    /// # Errors
-    /// [`BackendError::Exists`] when the name is taken (where the store can tell); others by cause.
+    /// Creates an object from the concatenated buffers, without copying them. The object is durable when this returns.
+    /// Fails with [`BackendError::Exists`] if the name is taken and the store can tell.
     async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError>;
 
-    /// Puts an object, also over one of the same name: readers find the old one or the new one. Only [`crate::copy`] may do this, to mend what is damaged.
-    ///
-    /// # Errors
-    /// [`BackendError::Refused`] if the store has no such call; others by cause.
+    /// Creates or atomically replaces an object. Only [`crate::copy`] may do this, to repair damage.
+    /// Fails with [`BackendError::Refused`] if the store cannot overwrite.
     async fn overwrite(&self, name: &str, _: &[Bytes]) -> Result<(), BackendError> {
         Err(BackendError::refused("overwrite", name, "the store keeps what it has"))
     }
 
-    /// Reads a whole object of at most `max` bytes.
-    ///
-    /// # Errors
-    /// [`BackendError::TooLarge`] without having read the object; others by cause.
+    /// Reads a whole object. Fails with [`BackendError::TooLarge`], without reading it, if it has more than `max` bytes.
     async fn read(&self, name: &str, max: usize) -> Result<Bytes, BackendError>;
 
-    /// Reads exactly `range`.
-    ///
-    /// # Errors
-    /// [`BackendError::Range`] when the object is shorter.
+    /// Reads exactly `range`. Fails with [`BackendError::Range`] if the object is shorter.
     async fn read_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, BackendError>;
 
     /// The object's length.
     async fn length(&self, name: &str) -> Result<u64, BackendError>;
 
-    /// Lists what lies below `prefix` (which ends with `/`), recursively, in no order. An empty or absent folder lists nothing.
-    ///
+    /// Lists the objects below `prefix` (which ends with `/`), recursively, in no order. An empty or missing directory lists nothing.
     /// Foreign names that no other method would accept, such as `.DS_Store`, are left out.
     fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>>;
 
-    /// Deletes an object; one that is not there is deleted already.
+    /// Deletes an object. Succeeds if the object does not exist.
     async fn delete(&self, name: &str) -> Result<(), BackendError>;
 
     /// How many objects one request can delete.
@@ -187,18 +173,16 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Deletes objects in any order, with as few requests as the store allows.
-    ///
-    /// # Errors
-    /// The first one. Then any of the objects may be left. If the store refuses, [`Self::delete`] tells for each object whether that is the reason.
+    /// Returns the first error, after which any of the objects may remain. After a refusal, [`Self::delete`] shows which objects caused it.
     async fn delete_many(&self, names: &[String]) -> Result<(), BackendError> {
         delete_each(self, names).await
     }
 }
 
-/// Objects that are deleted at the same time, each with a request of its own.
+/// Concurrent single-object deletes.
 const DELETES_IN_FLIGHT: usize = 16;
 
-/// Deletes objects one by one.
+/// Deletes objects with one request each.
 async fn delete_each<B: Backend + ?Sized>(backend: &B, names: &[String]) -> Result<(), BackendError> {
     let deletes: Vec<_> = names.iter().map(|name| backend.delete(name)).collect();
     let mut deletes = futures::stream::iter(deletes).buffer_unordered(DELETES_IN_FLIGHT);
@@ -245,10 +229,7 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
     }
 }
 
-/// Deletes what takes space and does no harm. Answers whether the store let it: some keep everything for a time, and some credentials may not delete.
-///
-/// # Errors
-/// By cause, but for a refusal.
+/// Deletes an object that only wastes space. Returns `false` if the store refuses, as with object lock or credentials that may not delete.
 pub async fn delete_if_allowed(backend: &dyn Backend, name: &str) -> Result<bool, BackendError> {
     match backend.delete(name).await {
         Ok(()) => Ok(true),
@@ -257,14 +238,13 @@ pub async fn delete_if_allowed(backend: &dyn Backend, name: &str) -> Result<bool
     }
 }
 
-/// Longest name of an object. With a prefix of the same length it has less than the 1024 bytes that S3 and Azure accept.
+/// Maximum length of an object name: half of the 1024 bytes that S3 and Azure accept. The other half is for the prefix.
 const NAME_MAX: usize = 512;
-/// Longest part of a name between slashes: what file systems take.
+/// Maximum length of a name's segment between slashes: the limit of file systems.
 const PART_MAX: usize = 255;
 
-/// Refuses names that a store could read differently from what was meant: an empty part, `..`, other characters.
-///
-/// The first thing every store does with a name: nothing else stands between a name and a path.
+/// Rejects names that a store could misread: an empty segment, `..`, or other characters.
+/// Every store calls this first. It is the only validation before a name becomes a path.
 fn check_name(operation: &'static str, name: &str) -> Result<(), BackendError> {
     match is_name(name) {
         true => Ok(()),
@@ -285,7 +265,7 @@ fn is_name(name: &str) -> bool {
     name.len() <= NAME_MAX && name.split('/').all(fits)
 }
 
-/// As [`check_name`] for a prefix: empty for all, else a name and a slash.
+/// Like [`check_name`], for a prefix: either empty, or a name and a slash.
 fn check_prefix(prefix: &str) -> Result<(), BackendError> {
     match prefix.strip_suffix('/') {
         Some(folder) => check_name("list", folder),
@@ -294,7 +274,6 @@ fn check_prefix(prefix: &str) -> Result<(), BackendError> {
     }
 }
 
-/// The length of a range, in memory.
 fn range_length(name: &str, range: &Range<u64>) -> Result<usize, BackendError> {
     range
         .end

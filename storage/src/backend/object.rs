@@ -1,11 +1,11 @@
 //! Uses cloud stores and similar ones through object_store: `s3://`, `az://`, `gs://`.
 //!
-//! object_store signs, connects and parses. Our own wrappers decide about repetitions, parallel requests and time limits, so those of
+//! object_store signs, connects and parses. Our own wrappers handle retries, concurrency and timeouts, so those of
 //! object_store are off. TLS is rustls with aws-lc-rs. Its client reads the proxies from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
 //!
-//! If the store can, it checks the bytes on their way. S3 requests are signed with the SHA-256 of their body, which every S3
-//! store verifies. Amazon also gets this hash as a checksum, and so do stores with unsigned requests. Other S3 stores get it if
-//! they ask for it (`answer`). For Azure and Google, object_store sends no checksum. TLS and reading the trailers back remain.
+//! Where possible, the store checks uploads for corruption in transit. S3 requests are signed with the SHA-256 of their body, which every S3
+//! store verifies. Amazon also gets this hash as a checksum, and so do stores with unsigned requests. Other S3 stores get `Content-MD5` if
+//! they demand it (`answer`). For Azure and Google, object_store sends no checksum, so only TLS and the read-back of trailers protect uploads.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,23 +27,21 @@ use super::transport::PacedBody;
 use super::{Backend, BackendError, Listed, StoreConfig, check_name, check_prefix, delete_each, is_name, range_length};
 use crate::throttle::{Direction, Pace};
 
-/// A prefix of a bucket.
+/// A store under a prefix of a bucket.
 #[derive(Clone)]
 pub struct ObjectBackend {
     client: Arc<Client>,
     /// Empty, or ends with a slash.
     prefix: String,
     mode: PutMode,
-    /// For the pages of listings.
+    /// Retries failed pages of listings.
     patience: Arc<Patience>,
     pace: Pace,
 }
 
 impl ObjectBackend {
-    /// Names lie below `prefix`, which is empty or ends with a slash.
-    ///
-    /// The store's own retries must be off. Only listings are repeated here (see [`Backend::list`]), and this counts
-    /// the pages that were asked for again.
+    /// Object names are relative to `prefix`, which is empty or ends with a slash.
+    /// The client's own retries must be off. Only pages of listings are retried here (see [`Backend::list`]), and `counters` counts those retries.
     pub(super) fn new(client: Client, prefix: String, config: &StoreConfig, counters: Arc<Counters>) -> Self {
         Self {
             client: Arc::new(client),
@@ -70,7 +68,7 @@ impl ObjectBackend {
         Path::parse(format!("{}{name}", self.prefix)).map_err(|error| BackendError::refused(operation, name, error))
     }
 
-    /// The name of a listed object without our prefix. `None` for something else, such as a folder's marker that a console made.
+    /// Strips our prefix from a listed object. Returns `None` for foreign keys, such as a directory marker that a web console made.
     fn listed(&self, prefix: &str, meta: &ObjectMeta) -> Option<Listed> {
         let name = meta.location.as_ref().strip_prefix(&self.prefix)?;
         let is_below = name.len() > prefix.len() && name.starts_with(prefix);
@@ -82,7 +80,7 @@ impl ObjectBackend {
 
     async fn put(&self, name: &str, buffers: &[Bytes], mode: PutMode) -> Result<(), BackendError> {
         let path = self.path("put", name)?;
-        // These are handles, not bytes.
+        // This clones `Bytes` handles, not the data.
         let payload: PutPayload = buffers.iter().filter(|buffer| !buffer.is_empty()).cloned().collect();
         let mut options = PutOptions {
             mode,
@@ -106,7 +104,7 @@ impl ObjectBackend {
         if !matches!(error, BackendError::NotFound(..)) {
             return Err(error);
         }
-        // An answer to HEAD has no text, so a missing bucket looks like a missing object. Reading a byte shows the difference.
+        // A HEAD response has no body, so a missing bucket looks like a missing object. Reading a byte shows the difference.
         let options = GetOptions {
             range: Some(GetRange::Bounded(0..1)),
             ..GetOptions::default()
@@ -118,9 +116,8 @@ impl ObjectBackend {
     }
 }
 
-/// The bytes of an answer, no more than it announced; fewer are a broken connection.
-///
-/// Received data wait for the job's limits before more is read from the connection. So the store can send no faster than we read.
+/// Reads a response body of exactly `length` bytes. Any other length counts as a broken connection.
+/// Each received chunk waits for the job's limits before the next read, so backpressure throttles the store.
 async fn collect(pace: &Pace, name: &str, end: u64, length: usize, result: GetResult) -> Result<Bytes, BackendError> {
     let pace = pace.of_request();
     let broken = |why: String| BackendError::unavailable("read", name, why);
@@ -172,7 +169,7 @@ impl Backend for ObjectBackend {
             .await
             .map_err(|error| self.refine("read", name, 0, &error))?;
         let length = result.meta.size;
-        // Dropping the answer here ends the connection, so nothing more is read.
+        // Dropping the response here closes the connection, so nothing more is read.
         BackendError::check_length(name, length, max)?;
         collect(&self.pace, name, length, length as usize, result).await
     }
@@ -182,7 +179,7 @@ impl Backend for ObjectBackend {
         let length = range_length(name, &range)?;
         let beyond = || BackendError::Range(name.into(), range.end);
         if length == 0 {
-            // HTTP has no empty range, but we still have to know whether the place is inside the object.
+            // HTTP has no empty range, but we must still check that the offset is inside the object.
             return if range.end > self.head(name, &path).await? {
                 Err(beyond())
             } else {
@@ -203,7 +200,7 @@ impl Backend for ObjectBackend {
                 return Err(if is_beyond { beyond() } else { error });
             }
         };
-        // Stores shorten a range at the object's end, and report success.
+        // Stores truncate a range at the object's end, and report success.
         if result.range != range {
             return Err(beyond());
         }
@@ -215,8 +212,8 @@ impl Backend for ObjectBackend {
         self.head(name, &path).await
     }
 
-    /// Pages come in the order of names. So if a page fails, the listing continues after the last name, and does not
-    /// start again. If names are not sorted (no known store does that), this returns the error.
+    /// Pages are sorted by name, so after a failed page the listing resumes after the last name.
+    /// If names are not sorted (no known store does that), this returns the error.
     fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
         if let Err(error) = check_prefix(prefix) {
             return futures::stream::iter([Err(error)]).boxed();
@@ -291,7 +288,7 @@ impl Backend for ObjectBackend {
         match failed {
             Some(error) => Err(error),
             None if count == names.len() => Ok(()),
-            // It has no such requests: "not found" was said of the request, and not of an object.
+            // The store has no batch delete: "not found" referred to the request, not to an object.
             None => Err(BackendError::refused(
                 "delete",
                 first,
@@ -305,6 +302,6 @@ struct Listing<'a> {
     pages: BoxStream<'static, object_store::Result<ObjectMeta>>,
     last: Option<Path>,
     is_sorted: bool,
-    /// Of the page that failed last.
+    /// Retry state of the page that failed last.
     tries: Option<Tries<'a>>,
 }

@@ -1,9 +1,9 @@
 //! Opens the store at a URL, with its wrappers.
 //!
 //! ```text
-//! Retrying   asks again; waits here, holding nothing
-//! Bounded    so much at once, so long at most
-//! Metered    counts each request that goes out, repeated and given up ones too
+//! Retrying   retries; holds no permit during its backoff
+//! Bounded    limits concurrency, and times out stalled requests
+//! Metered    counts each request sent, including retries and abandoned ones
 //! store      file, memory, S3, Azure, Google
 //! ```
 //! [`OpenStore::throttled`] is the same store for one job with limits. It shares the permits and counters with the others.
@@ -24,12 +24,12 @@ use super::retry::{RetryPolicy, Retrying};
 use super::{Backend, BackendError, FileBackend, Memory, ObjectBackend, Paced, remote};
 use crate::throttle::Pace;
 
-/// A value that is not shown.
+/// A credential that `Debug` does not print.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
-    /// Keeps the value; it is cleared from memory when dropped (copies inside libraries are not).
+    /// Wraps the value, which is zeroized on drop (copies inside libraries are not).
     pub fn new(value: impl Into<String>) -> Self {
         Self(Zeroizing::new(value.into()))
     }
@@ -45,10 +45,10 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// How to reach a store, beyond its URL. What is not given comes from the environment (`AWS_…`, `AZURE_…`, `GOOGLE_…`) or the machine's role.
+/// A store's settings besides its URL. Unset values come from the environment (`AWS_…`, `AZURE_…`, `GOOGLE_…`) or the instance role.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StoreConfig {
-    /// Makes the folder of a `file://` store when it is missing. Off, a missing folder is an error: its disk may not be mounted.
+    /// Creates the directory of a `file://` store if it is missing. Otherwise that is an error, because its disk may not be mounted.
     pub create_root: bool,
     /// URL of the service. For Azure with the account: `https://ACCOUNT.blob.core.windows.net`.
     pub endpoint: Option<String>,
@@ -62,22 +62,22 @@ pub struct StoreConfig {
     pub session_token: Option<Secret>,
     /// Allows `http://` endpoints.
     pub allow_http: bool,
-    /// Sends requests unsigned: public buckets and test servers.
+    /// Sends requests unsigned, for public buckets and test servers.
     pub skip_signature: bool,
-    /// S3: the bucket is in the host's name. If the endpoint does not contain it, it is added.
+    /// S3: uses virtual-hosted addressing. The bucket is added to the endpoint's host name unless it is already there.
     pub virtual_hosted: bool,
-    /// Does not ask the store to refuse a name that is taken: only for stores that refuse the question.
+    /// Turns off conditional (create-only) puts. Use it only for stores that reject them.
     pub overwrites: bool,
     /// Certificates, as PEM or one as DER, that are trusted besides the system's.
     pub ca_certificates: Option<Vec<u8>>,
-    /// How long a store may take to answer, not counting the transfer, and how long a transfer may make no progress. The default
-    /// is 30 s. For `file://` it is 10 minutes, because the only other choice with a slow disk is to write everything again.
+    /// How long a store may take to respond, not counting the transfer, and how long a transfer may stall. The default is 30 s.
+    /// For `file://` it is 10 minutes, because a timeout on a slow disk only means writing everything again.
     pub request_timeout: Option<Duration>,
-    /// How the configuration is read again when it has changed, for stores that are open for long.
+    /// Reloads the configuration when its files change, for stores that stay open long.
     pub renewal: Option<Renewal>,
-    /// When to ask again.
+    /// When to retry failed requests.
     pub retry: RetryPolicy,
-    /// What may be in flight. Its deadline gives way to `request_timeout`.
+    /// Concurrency limits. `request_timeout` overrides their deadline.
     pub bounds: FlightBounds,
 }
 
@@ -86,9 +86,9 @@ pub struct StoreConfig {
 pub struct OpenStore {
     /// The store with its wrappers.
     pub backend: Arc<dyn Backend>,
-    /// What it was asked so far.
+    /// The store's request counters.
     pub counters: Arc<Counters>,
-    /// Its URL, in one spelling.
+    /// The normalized URL.
     pub url: String,
     stack: Stack,
     folder: Option<FileBackend>,
@@ -98,7 +98,7 @@ pub struct OpenStore {
 type Stack = Arc<dyn Fn(Pace) -> Arc<dyn Backend> + Send + Sync>;
 
 impl OpenStore {
-    /// A store that somebody else asks for this process. It is only read.
+    /// Opens a read-only store through a relay.
     pub fn relayed(url: &str, relay: impl Relay + Clone, config: &StoreConfig) -> Self {
         let counters = Arc::new(Counters::default());
         let stack = stack(
@@ -116,7 +116,7 @@ impl OpenStore {
         }
     }
 
-    /// Whether this is a folder that is no longer at its URL. It stays open, so its requests would still succeed.
+    /// Whether this is a directory that is no longer at its URL. It stays open, so its requests would still succeed.
     pub async fn is_displaced(&self) -> bool {
         match &self.folder {
             Some(folder) => folder.is_displaced().await,
@@ -124,7 +124,7 @@ impl OpenStore {
         }
     }
 
-    /// The store as one job sees it: its transfers keep to the job's throttles.
+    /// Returns a view of the store whose transfers obey one job's throttles.
     #[must_use]
     pub fn throttled(&self, pace: Pace) -> Self {
         Self {
@@ -133,7 +133,7 @@ impl OpenStore {
         }
     }
 
-    /// With something before it, in what jobs see too.
+    /// Adds an outer wrapper, which also applies to throttled views.
     #[must_use]
     pub fn behind<B: Backend>(self, wrap: impl Fn(Arc<dyn Backend>) -> B + Send + Sync + 'static) -> Self {
         Self {
@@ -158,10 +158,10 @@ const FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Opens `file:///FOLDER`, `s3://BUCKET/PREFIX`, `az://CONTAINER/PREFIX`, `gs://BUCKET/PREFIX` or `memory://NAME`.
 ///
-/// Nothing is asked of a remote store yet: whether it is there shows at the first request. Blocks until a folder answers, but for a minute at most.
+/// Sends no request to a remote store, so its errors show only at the first use. Blocks for up to a minute to open a directory.
 ///
 /// # Errors
-/// [`BackendError::Configuration`] if the URL or the configuration is wrong, [`BackendError::NoFolder`] if a folder is
+/// [`BackendError::Configuration`] if the URL or the configuration is wrong, [`BackendError::NoFolder`] if a directory is
 /// missing, [`BackendError::Denied`] if it may not be opened, and [`BackendError::Unavailable`] if it does not answer.
 pub fn open(url: &str, config: &StoreConfig) -> Result<OpenStore, BackendError> {
     let place = Place::parse(url)?;
@@ -230,7 +230,7 @@ fn stack<B: Backend>(
     })
 }
 
-/// What an URL says.
+/// A parsed store URL.
 #[derive(Debug, PartialEq, Eq)]
 enum Place {
     File(PathBuf),
@@ -244,7 +244,7 @@ enum Place {
 
 impl Place {
     fn parse(text: &str) -> Result<Self, BackendError> {
-        // Never repeat a text that may contain a password.
+        // Never echo a text that may contain a password.
         let wrong = |shown: &str, why: &str| BackendError::Configuration(shown.into(), why.into());
         let url = Url::parse(text).map_err(|error| {
             wrong(
@@ -294,7 +294,7 @@ impl Place {
 /// The characters of a prefix besides letters and digits. All stores and URLs accept them unchanged.
 const PREFIX_SIGNS: &str = "-._=+@";
 
-/// A path as a prefix: empty, or ending with a slash.
+/// Converts a URL path to a prefix, which is empty or ends with a slash.
 fn prefix(path: &str) -> Result<String, &'static str> {
     let path = path.trim_matches('/');
     if path.is_empty() {

@@ -1,4 +1,4 @@
-//! Applies limits to a store that cannot pace its transfers itself. Data wait before the put, and after the get before they are passed on.
+//! Throttles a store that cannot pace its own transfers. A put waits before it starts, and a read waits before it returns its data.
 
 use std::ops::Range;
 
@@ -9,14 +9,14 @@ use futures::stream::BoxStream;
 use super::{Backend, BackendError, Listed};
 use crate::throttle::{Direction, Pace};
 
-/// Keeps transfers of a store under it to what the throttles let through, over each whole object.
+/// Applies a job's bandwidth limits to the wrapped store, one whole object at a time.
 pub struct Paced<B> {
     inner: B,
     pace: Pace,
 }
 
 impl<B: Backend> Paced<B> {
-    /// With the throttles of a job.
+    /// Wraps a store with the throttles of a job.
     pub fn new(inner: B, pace: Pace) -> Self {
         Self { inner, pace }
     }

@@ -1,4 +1,4 @@
-//! Tries out what a store can do, before a vault relies on it.
+//! Probes a store's capabilities before a vault relies on it.
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -7,34 +7,31 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use super::{Backend, BackendError, Listed, delete_if_allowed};
 
-/// What a store was seen to do.
+/// The capabilities that the probe observed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Abilities {
-    /// Refuses to create over an existing object and keeps its bytes. Without it unique names alone protect objects.
+    /// The store refuses to create over an existing object and keeps its bytes. Without this, only unique names protect objects.
     pub create_only: bool,
-    /// Lists an object that it just stored. Without it a vault is not safe here.
+    /// The store lists an object right after storing it. Without this, a vault is not safe here.
     pub lists_fresh: bool,
-    /// Gives the bytes of a range, and only those.
+    /// A ranged read returns exactly the requested bytes.
     pub ranged_reads: bool,
-    /// A deleted object is gone, and deleting it again is no error. A store that keeps objects for a time, or credentials that may not delete, lack it.
+    /// Deletes work and are idempotent. This is false with object lock, or with credentials that may not delete.
     pub deletes: bool,
 }
 
-/// The folder for what a killed probe leaves. It never contains anything important.
+/// Prefix of the probe's objects. A killed probe may leave some behind, and they are never important.
 const FOLDER: &str = "probe/";
 
-/// Finds out what the store can do, by two small objects of random names, which it removes. The store may be far away, so what can be asked at one time is.
+/// Probes the store with two small objects of random names, and removes them. Independent requests run concurrently, to hide latency.
 ///
-/// The result contains wrong answers of the store. No answer at all is an error.
-///
-/// # Errors
-/// Whatever kept the probe from an answer: no permission to put or read, no such bucket, no space, no connection.
+/// Wrong behaviour shows in the result. A failed request is an error: no permission to put or read, no bucket, no space, no connection.
 pub async fn probe(backend: &dyn Backend) -> Result<Abilities, BackendError> {
     let folder = format!("{FOLDER}{}/", hex(&random_bytes::<16>()));
     let (kept, deleted) = (format!("{folder}object"), format!("{folder}deleted"));
     let (keeps, deletes) = join(keeps(backend, &folder, &kept), deletes(backend, &deleted)).await;
     if keeps.is_err() || deletes.is_err() {
-        // The important error is known already. At most a few bytes stay below `probe/`.
+        // Ignore cleanup errors: the relevant error is already known. At most a few bytes stay below `probe/`.
         let _ = join(backend.delete(&kept), backend.delete(&deleted)).await;
     }
     let abilities = keeps?;
@@ -42,7 +39,7 @@ pub async fn probe(backend: &dyn Backend) -> Result<Abilities, BackendError> {
     Ok(Abilities { deletes, ..abilities })
 }
 
-/// Whether the store refuses a second object of a name, lists the first one, and reads a part of it.
+/// Probes create-only puts, listing after a write, and ranged reads.
 async fn keeps(backend: &dyn Backend, folder: &str, name: &str) -> Result<Abilities, BackendError> {
     let first = Bytes::from_static(b"the first object of this name");
     let second = Bytes::from_static(b"another one, of other length, that must not replace it");
@@ -56,7 +53,7 @@ async fn keeps(backend: &dyn Backend, folder: &str, name: &str) -> Result<Abilit
         Err(BackendError::Exists(..)) => true,
         Err(error) => return Err(error),
     };
-    // Where the second one replaces the first one, either may have been there.
+    // If the store overwrites, the concurrent requests may have seen either object.
     let either = [&first, &second];
     let is_it = |item: &Listed| item.name == name && either.iter().any(|bytes| bytes.len() as u64 == item.length);
     let lists_fresh = listed?.iter().any(is_it);

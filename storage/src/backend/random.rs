@@ -1,4 +1,4 @@
-//! A small random generator with a seed, for pauses and for faults in tests. Its numbers can be repeated, and must not protect anything.
+//! A small seeded random generator, for retry jitter and fault injection. It is predictable, so never use it for security.
 
 /// SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
@@ -9,9 +9,9 @@ impl Random {
         Self(seed)
     }
 
-    /// Other numbers in every process, so that processes that failed together do not come back together.
+    /// Seeds each process differently, so that processes that failed together do not retry together.
     pub(crate) fn new() -> Self {
-        // Without random numbers from the system, only the pauses are less random.
+        // The fallback only weakens the jitter.
         Self(getrandom::u64().unwrap_or_else(|_| u64::from(std::process::id())))
     }
 

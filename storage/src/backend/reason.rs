@@ -1,4 +1,4 @@
-//! Tells why a store refused a request, where the status alone would suggest the wrong cure.
+//! Identifies why a store refused a request, where the status alone would suggest the wrong remedy.
 
 use rustix::io::Errno;
 use tresor_vocabulary::causes::sources;
@@ -12,16 +12,16 @@ pub enum Reason {
     /// A quota or a spending cap is reached.
     #[error("its quota is used up")]
     Quota,
-    /// The store takes no changes.
+    /// The store accepts no writes.
     #[error("it is read-only")]
     ReadOnly,
-    /// The signature of the request has a time that the store does not accept.
+    /// Clock skew: the store rejects the time in the request's signature.
     #[error("the clocks differ")]
     Clock,
     /// The object is in a storage class that cannot be read at once.
     #[error("the object is archived")]
     Archived,
-    /// The request is larger than the server, or a proxy before it, accepts.
+    /// The request is larger than the server, or a proxy in front of it, accepts.
     #[error("the request is too large")]
     TooLarge,
     /// The store does not implement `If-None-Match` for puts.
@@ -41,7 +41,7 @@ impl Reason {
             (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => Self::Archived,
             (_, "RequestTimeTooSkewed") => Self::Clock,
             (413, _) | (_, "EntityTooLarge") => Self::TooLarge,
-            // Google calls its rate limits quotas, too. They pass by themselves.
+            // Google also calls its rate limits quotas, but those are transient.
             (429 | 503, _) => return None,
             _ if code.contains("QuotaExceeded") || says(&["quota", "storage cap exceeded"]) => Self::Quota,
             (400 | 403, _) if says(&["date is too old", "date header too old", "not yet current"]) => Self::Clock,
@@ -50,7 +50,7 @@ impl Reason {
         })
     }
 
-    /// What a person can do about it.
+    /// Returns the remedy to show to the user.
     pub fn hint(self) -> &'static str {
         match self {
             Self::Quota => "raise the quota of the bucket, or free space with `tresor vault sweep --now`",

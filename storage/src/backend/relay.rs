@@ -1,6 +1,6 @@
-//! A store that this process does not reach. Somebody else reads its objects and passes them on.
+//! Reads an unreachable store through another process, the relay.
 //!
-//! ◆ Only the store itself can say that it lacks an object. A relay that cannot ask it answers [`BackendError::Unavailable`], so nobody takes the object for missing.
+//! ◆ Only the store itself may report an object as missing. A relay that cannot reach the store returns [`BackendError::Unavailable`].
 
 use std::ops::Range;
 
@@ -12,40 +12,37 @@ use futures::{StreamExt, TryStreamExt};
 use super::{Backend, BackendError, Listed, check_name, check_prefix, range_length};
 use crate::throttle::{Direction, Pace};
 
-/// What is wanted of an object.
+/// The part of an object to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Wanted {
-    /// All of it, if it has no more bytes than this.
+    /// The whole object, if it has at most this many bytes.
     Whole(usize),
     /// Exactly this range.
     Range(Range<u64>),
 }
 
-/// An object, or a range of one, on its way.
+/// A streamed object or range.
 pub struct Pieces {
-    /// All bytes together.
+    /// Total length in bytes.
     pub length: u64,
     /// The bytes, in order.
     pub pieces: BoxStream<'static, Result<Bytes, BackendError>>,
 }
 
-/// Asks a store for others. The errors are those of [`Backend`].
+/// Reads from a store on behalf of this process. The errors are those of [`Backend`].
 #[async_trait]
 pub trait Relay: Send + Sync + 'static {
-    /// Reads an object, or a range of it.
-    ///
-    /// # Errors
-    /// [`BackendError::TooLarge`] and [`BackendError::Range`] as [`Backend::read`] and [`Backend::read_range`] have them; others by cause.
+    /// Reads an object or a range. Fails with [`BackendError::TooLarge`] and [`BackendError::Range`] as `Backend`'s reads do.
     async fn read(&self, name: &str, wanted: Wanted) -> Result<Pieces, BackendError>;
 
     /// The object's length.
     async fn length(&self, name: &str) -> Result<u64, BackendError>;
 
-    /// Lists what lies below a prefix.
+    /// Lists the objects below a prefix.
     fn list(&self, prefix: &str) -> BoxStream<'static, Result<Listed, BackendError>>;
 }
 
-/// The store behind a relay. It is only read.
+/// A read-only store behind a relay.
 pub(super) struct Relayed<R> {
     relay: R,
     pace: Pace,
@@ -128,7 +125,7 @@ mod tests {
     use super::super::{Memory, OpenStore, RetryPolicy, StoreConfig};
     use super::*;
 
-    /// Passes on what is in memory, in pieces of three bytes. It may lose the last piece.
+    /// Relays an in-memory store in pieces of three bytes. It may lose the last piece.
     #[derive(Clone)]
     struct Slices {
         memory: Memory,

@@ -15,13 +15,12 @@ use super::renewal::Stores;
 use super::tls::Trust;
 use super::{Counters, StoreConfig};
 
-/// How long to wait for a connection, apart from the answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long to look up a host's address, if only the address tells what an endpoint is.
+/// Timeout of the DNS lookups that classify an endpoint.
 const LOOKUP_MAX: Duration = Duration::from_secs(2);
 
-/// Refuses endpoints that are none.
+/// Rejects endpoints that are not HTTPS URLs, or HTTP URLs where allowed.
 pub(super) fn check_endpoint(endpoint: &str, allow_http: bool) -> Result<(), String> {
     let url = Url::parse(endpoint).map_err(|error| format!("the endpoint is not a URL ({error})"))?;
     match url.scheme() {
@@ -32,7 +31,7 @@ pub(super) fn check_endpoint(endpoint: &str, allow_http: bool) -> Result<(), Str
     }
 }
 
-/// One request is one request: what is asked again is decided above.
+/// Turns off object_store's retries, because our wrappers retry.
 fn no_retries() -> RetryConfig {
     RetryConfig {
         max_retries: 0,
@@ -41,7 +40,7 @@ fn no_retries() -> RetryConfig {
     }
 }
 
-/// Options of the connection: those of the environment (`AWS_PROXY_URL`, …), then the configuration's.
+/// Builds the connection options from the environment (`AWS_PROXY_URL`, …), then from the configuration.
 fn client(config: &StoreConfig, trust: &Trust, environment: &str) -> Result<ClientOptions, String> {
     let mut options = ClientOptions::new();
     for (key, value) in std::env::vars_os() {
@@ -55,7 +54,7 @@ fn client(config: &StoreConfig, trust: &Trust, environment: &str) -> Result<Clie
             options = options.with_config(key, value);
         }
     }
-    // A time limit for whole requests would cut off large puts on slow lines. Our own code ends requests that make no progress.
+    // A timeout for whole requests would abort large puts on slow links. Our own code times out stalled requests.
     options = options
         .with_timeout_disabled()
         .with_connect_timeout(CONNECT_TIMEOUT)
@@ -70,7 +69,7 @@ fn client(config: &StoreConfig, trust: &Trust, environment: &str) -> Result<Clie
     Ok(options)
 }
 
-/// A credential, which no store has with a blank: a file with two lines, or with a comment, would only be "denied".
+/// Rejects a credential with white space. Otherwise a file with two lines or a comment would only cause "denied".
 fn word<'a>(what: &str, value: &'a str) -> Result<&'a str, String> {
     match value.contains(|c: char| c.is_whitespace() || c.is_control()) {
         true => Err(format!(
@@ -80,10 +79,8 @@ fn word<'a>(what: &str, value: &'a str) -> Result<&'a str, String> {
     }
 }
 
-/// The endpoint with the bucket in the host's name, and that host.
-///
-/// An endpoint that has the bucket already stays as it is, and so does one with an address. One may also be the bucket's own under another name, which is
-/// seen by the names that there are.
+/// Returns the virtual-hosted endpoint of a bucket, and its host. An endpoint with the bucket's name or an IP address stays unchanged.
+/// So does an alias of the bucket's host, which is recognised because it resolves and `BUCKET.HOST` does not.
 fn bucket_endpoint(endpoint: &str, bucket: &str, is_known: impl Fn(&str) -> bool) -> (String, Option<String>) {
     let authority = |url: &Url| {
         let host = url.host_str()?;
@@ -108,7 +105,7 @@ fn bucket_endpoint(endpoint: &str, bucket: &str, is_known: impl Fn(&str) -> bool
     (url.as_str().trim_end_matches('/').to_owned(), authority(&url))
 }
 
-/// Whether a host has an address. One that is not found out in time is taken to have one.
+/// Whether a host name resolves. A timeout counts as yes.
 fn has_address(host: &str) -> bool {
     let (tell, told) = std::sync::mpsc::sync_channel(1);
     let host = host.to_owned();
@@ -127,17 +124,17 @@ fn is_amazon(endpoint: &str) -> bool {
 
 /// Whether each put has a checksum besides its signature.
 ///
-/// If a bucket keeps objects for a time, Amazon accepts no object without this checksum. Other stores may refuse every
-/// put with such a header, so they get another one when they ask for it (see `answer`).
+/// With object lock, Amazon accepts no object without this checksum. Other stores may reject every put with this header.
+/// They get `Content-MD5` instead if they demand a checksum (see `answer`).
 fn wants_checksum(builder: &AmazonS3Builder, is_unsigned: bool) -> bool {
     let said = |key| builder.get_config_value(&key);
     let endpoint = said(AmazonS3ConfigKey::S3Endpoint).or_else(|| said(AmazonS3ConfigKey::Endpoint));
     is_unsigned || (endpoint.as_deref().is_none_or(is_amazon) && said(AmazonS3ConfigKey::Checksum).is_none())
 }
 
-/// Objects that one request to S3 can delete.
+/// Maximum objects per batch delete in S3.
 const S3_BATCH: usize = 1000;
-/// And one to Azure.
+/// Maximum objects per batch delete in Azure.
 const AZURE_BATCH: usize = 256;
 
 pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -> Result<Stores, String> {
@@ -146,7 +143,7 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -
         .with_bucket_name(bucket)
         .with_retry(no_retries())
         .with_client_options(client(config, &trust, "AWS_")?)
-        // Every S3 store knows single deletes. Where many objects are deleted, it is asked whether it knows batches.
+        // Every S3 store supports single deletes. Batch deletes use a second client, and not every store supports them.
         .with_disable_bulk_delete(true);
     let mut host = None;
     if let Some(endpoint) = &config.endpoint {
@@ -154,7 +151,7 @@ pub(super) fn s3(bucket: &str, config: &StoreConfig, counters: &Arc<Counters>) -
         if config.virtual_hosted {
             (endpoint, host) = bucket_endpoint(&endpoint, bucket, has_address);
         }
-        // The environment may set the second one for S3 alone, and that one would win.
+        // Set both, because the environment may set the S3-specific endpoint, which takes precedence.
         builder = builder
             .with_endpoint(&endpoint)
             .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
@@ -260,12 +257,12 @@ mod tests {
         ] {
             assert_eq!(bucket_endpoint(stays, "backups", all).0, stays);
         }
-        // A name of the bucket's own, below which there is none.
+        // An alias of the bucket's host, which has no subdomains.
         let only = |host: &str| host == "vault.example.org";
         let (made, host) = bucket_endpoint("https://vault.example.org", "backups", only);
         assert_eq!(made, "https://vault.example.org");
         assert_eq!(host.as_deref(), Some("vault.example.org"));
-        // Behind a proxy this machine may know no names at all.
+        // Behind a proxy, this host may resolve no names at all.
         let (made, _) = bucket_endpoint("https://s3.example.org", "backups", |_| false);
         assert_eq!(made, "https://backups.s3.example.org");
     }

@@ -1,7 +1,7 @@
-//! Uses new credentials from their files while a store is open.
+//! Reloads rotated credentials from their files while a store is open.
 //!
-//! A worker keeps stores open for weeks, and a job may take longer than its first token lasts. So before each request this module looks at the
-//! files, with one system call each. If one has changed, it makes a new client with the new contents. Running requests keep the old client.
+//! A worker keeps stores open for weeks, and a job may outlast its first token. So each request first checks the files, with one `stat` each.
+//! If one has changed, a new client is built. Running requests keep the old client.
 
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,13 +14,12 @@ use tokio::time::Instant;
 
 use super::{BackendError, StoreConfig};
 
-/// How long after a change a refusal may come from it. Files are written one after the other, and a store hears of new keys with a delay.
+/// How long after a rotation a denial counts as transient. The files change one by one, and new keys reach a store with a delay.
 const SETTLING: Duration = Duration::from_secs(60);
 
-/// Reads the configuration of a store once more.
 type Read = dyn Fn() -> Result<StoreConfig, String> + Send + Sync;
 
-/// The files that a configuration was read from, and how it is read again.
+/// The files that a configuration was read from, and the function that reloads it.
 #[derive(Clone)]
 pub struct Renewal {
     files: Arc<[PathBuf]>,
@@ -28,11 +27,11 @@ pub struct Renewal {
     read: Arc<Read>,
 }
 
-/// The facts that show whether a file has changed. A missing file has none.
+/// Device, inode, length and mtime of each file, for detecting changes. A missing file has `None`.
 type Seen = Vec<Option<(u64, u64, u64, i64, i64)>>;
 
 impl Renewal {
-    /// To be made before the configuration is read for the first time: a change in between is seen then.
+    /// Call this before the configuration is first read, so that a change in between is detected.
     pub fn new(
         files: impl IntoIterator<Item = PathBuf>,
         read: impl Fn() -> Result<StoreConfig, String> + Send + Sync + 'static,
@@ -70,18 +69,17 @@ impl PartialEq for Renewal {
 
 impl Eq for Renewal {}
 
-/// How a store is asked.
+/// The object_store clients of one store.
 #[derive(Clone)]
 pub(super) struct Stores {
-    /// For everything.
     pub(super) store: Arc<dyn ObjectStore>,
-    /// Deletes so many objects with one request, if the store has such requests.
+    /// The client for batch deletes and its batch size, if the store has them.
     pub(super) batches: Option<(Arc<dyn ObjectStore>, usize)>,
 }
 
 type Make = Box<dyn Fn(&StoreConfig) -> Result<Stores, String> + Send + Sync>;
 
-/// The client of a store, as its configuration is now.
+/// A store's client, rebuilt when its credentials change.
 pub(super) struct Client {
     make: Make,
     renewal: Option<Renewal>,
@@ -91,7 +89,7 @@ pub(super) struct Client {
 struct Made {
     stores: Stores,
     seen: Seen,
-    /// When the files had changed last.
+    /// When a change of the files was last detected.
     renewed: Option<Instant>,
 }
 
@@ -120,7 +118,7 @@ impl Client {
     pub(super) fn stores(&self) -> Stores {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(renewal) = &self.renewal {
-            // Look at the files before reading them. The next request then notices a change that happens meanwhile.
+            // Stat the files before reading them. The next request then notices a change that happens meanwhile.
             let seen = look(&renewal.files);
             if seen != made.seen {
                 match (renewal.read)().and_then(|config| (self.make)(&config)) {
@@ -137,14 +135,14 @@ impl Client {
         made.stores.clone()
     }
 
-    /// Whether a refusal may come from a change under way, so that asking again may help.
+    /// Whether a rotation is in progress, so that retrying a denied request may help.
     fn is_changing(&self) -> bool {
         let Some(renewal) = &self.renewal else { return false };
         let made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
         made.renewed.is_some_and(|renewed| renewed.elapsed() < SETTLING) || look(&renewal.files) != made.seen
     }
 
-    /// What an answer means, given that credentials may just have been renewed.
+    /// Turns a denial during a rotation into a transient error.
     pub(super) fn refine(&self, error: BackendError) -> BackendError {
         match error {
             BackendError::Denied(operation, name, source) if self.is_changing() => {

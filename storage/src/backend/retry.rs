@@ -1,6 +1,6 @@
-//! Repeats failed requests, depending on the kind of error. The number of tries and their time are limited, and the pauses are random.
+//! Retries failed requests with jittered backoff, within limits on the number of tries and their time.
 //!
-//! Only [`BackendError::Unavailable`] is repeated. A put that failed in this way may have succeeded. So if its repetition gets the answer
+//! Only [`BackendError::Unavailable`] is retried. A put that failed in this way may have succeeded. So if its retry gets the answer
 //! "exists", the object is compared with ours. For packs that means length, header and trailer (the trailer has a hash of everything before
 //! it), and for others the whole object. If the first try gets "exists", the object is never ours, because each name is used only once.
 
@@ -23,19 +23,19 @@ use crate::bounds;
 use crate::throttle::Progress;
 use crate::vault::names;
 
-/// When to ask again.
+/// Limits and backoff of retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// Tries in all; 1 asks once.
+    /// Maximum number of tries; 1 means no retry.
     pub attempts_max: u32,
-    /// No try begins when nothing has moved for longer than this, over all tries. The last one begins right then.
+    /// Maximum time without progress, over all tries. The last try starts when it is reached.
     pub time_max: Duration,
     /// How long to wait between tries.
     pub pauses: Pauses,
 }
 
 impl Default for RetryPolicy {
-    /// For four minutes: longer than a store's failover, shorter than an operator's patience. Where errors come at once, some 17 tries.
+    /// Retries for four minutes: longer than a store's failover, shorter than an operator would wait. Immediate errors give about 17 tries.
     fn default() -> Self {
         Self {
             attempts_max: 21,
@@ -49,7 +49,7 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Asks once.
+    /// Never retries.
     pub const NEVER: Self = Self {
         attempts_max: 1,
         time_max: Duration::ZERO,
@@ -60,7 +60,7 @@ impl RetryPolicy {
     };
 }
 
-/// How long to wait before the next try. `attempt` tries (from 1) have failed, and nothing has moved for `idle`. `None` means to give up.
+/// Returns the backoff after `attempt` failed tries (from 1) and `idle` without progress. `None` means to give up.
 pub fn plan_retry(attempt: u32, idle: Duration, policy: &RetryPolicy, random: u64) -> Option<Duration> {
     let left = policy.time_max.saturating_sub(idle);
     if attempt >= policy.attempts_max || left.is_zero() {
@@ -69,11 +69,11 @@ pub fn plan_retry(attempt: u32, idle: Duration, policy: &RetryPolicy, random: u6
     Some(policy.pauses.after(attempt, random).min(left))
 }
 
-/// A store that has not answered for so long is told of, once a minute.
+/// Warn about a store that has made no progress for this long, at most once a minute.
 const TOLD_AFTER: Duration = Duration::from_secs(10);
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
-/// When one store is asked again, and what is counted and told of it.
+/// The retry policy of one store, with its counters and the time of its last warning.
 #[derive(Debug)]
 pub(super) struct Patience {
     policy: RetryPolicy,
@@ -104,7 +104,7 @@ impl Patience {
         }
     }
 
-    /// Whoever looks on would else see nothing happen for minutes.
+    /// Logs a rate-limited warning. Otherwise the operator would see nothing happen for minutes.
     fn tell(&self, idle: Duration, error: &BackendError) {
         if idle < TOLD_AFTER {
             return;
@@ -159,14 +159,14 @@ impl Tries<'_> {
     }
 }
 
-/// Asks the store under it again when that may help.
+/// Retries transient failures of the wrapped store.
 pub struct Retrying<B> {
     inner: B,
     patience: Patience,
 }
 
 impl<B: Backend> Retrying<B> {
-    /// With jitter of its own.
+    /// Wraps a store, with randomly seeded jitter.
     pub fn new(inner: B, policy: RetryPolicy) -> Self {
         Self {
             inner,
@@ -174,7 +174,7 @@ impl<B: Backend> Retrying<B> {
         }
     }
 
-    /// With the same waits for the same seed.
+    /// Wraps a store, with reproducible jitter.
     pub fn seeded(inner: B, policy: RetryPolicy, seed: u64) -> Self {
         Self {
             inner,
@@ -182,7 +182,7 @@ impl<B: Backend> Retrying<B> {
         }
     }
 
-    /// Counts repetitions.
+    /// Counts retries in `counters`.
     pub fn counting(mut self, counters: Arc<Counters>) -> Self {
         self.patience.counters = Some(counters);
         self
@@ -202,7 +202,7 @@ impl<B: Backend> Retrying<B> {
         }
     }
 
-    /// Whether the store holds what we put: a lost answer to our own put, or somebody else's object.
+    /// Whether the existing object is ours, from a put whose response was lost.
     async fn is_ours(&self, name: &str, buffers: &[Bytes]) -> Result<bool, BackendError> {
         let length: u64 = buffers.iter().map(|buffer| buffer.len() as u64).sum();
         if self.inner.length(name).await? != length {
@@ -218,12 +218,12 @@ impl<B: Backend> Retrying<B> {
     }
 }
 
-/// Bytes of a pack's header, which is in the clear.
+/// Bytes of a pack's header, which is not encrypted.
 const PACK_HEADER: u64 = 96;
 /// Bytes of a pack's trailer, which ends with a hash of everything before.
 const PACK_TRAILER: u64 = 64;
 
-/// Which bytes of an object with that name and length show that it is ours.
+/// Returns the ranges to compare in order to tell whether an object is ours.
 fn plan_compare(name: &str, length: u64) -> Vec<Range<u64>> {
     if name.starts_with(names::PACKS) && length >= PACK_HEADER + PACK_TRAILER {
         return vec![0..PACK_HEADER, length - PACK_TRAILER..length];
@@ -243,7 +243,7 @@ pub(super) fn equals(buffers: &[Bytes], offset: u64, mut bytes: &[u8]) -> bool {
             skip -= length;
             continue;
         }
-        // The object is shorter than a slice.
+        // `skip` is less than the buffer's length, so it fits `usize`.
         let buffer = &buffer[skip as usize..];
         skip = 0;
         let both = buffer.len().min(bytes.len());
@@ -269,7 +269,7 @@ impl<B: Backend> Backend for Retrying<B> {
                     match self.is_ours(name, buffers).await {
                         Ok(true) => return Ok(()),
                         Ok(false) => return Err(error),
-                        // Somebody deleted it in between, or the store does not show yet what it just refused. Put it again, a limited number of times.
+                        // The object was deleted meanwhile, or is not visible yet. Retry the put, within the limits.
                         Err(source @ BackendError::NotFound(..)) => BackendError::unavailable("put", name, source),
                         Err(error) => error,
                     }
@@ -296,8 +296,8 @@ impl<B: Backend> Backend for Retrying<B> {
         self.retry(|| self.inner.length(name)).await
     }
 
-    /// Starts again only while no name was returned. A listing has no order, so nobody could tell which names the caller
-    /// has seen. Stores with sorted listings continue by themselves after a failed page ([`super::ObjectBackend`]).
+    /// Retries only until the first name is returned. A listing has no order, so a restart could not skip the names that the caller has seen.
+    /// Stores with sorted listings resume by themselves after a failed page ([`super::ObjectBackend`]).
     fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
         let prefix = prefix.to_owned();
         enum State<'a> {
@@ -402,7 +402,7 @@ mod tests {
         assert_eq!(wait(3, 0), 400);
         assert_eq!(plan_retry(21, Duration::ZERO, &policy, 0), None);
         assert_eq!(plan_retry(1, Duration::ZERO, &RetryPolicy::NEVER, 0), None);
-        // The last try begins when the time is over, not before.
+        // The last try begins at the deadline, not before.
         let late = Duration::from_secs(239);
         assert_eq!(plan_retry(15, late, &policy, 0), Some(Duration::from_secs(1)));
         assert_eq!(plan_retry(15, policy.time_max, &policy, 0), None);
@@ -464,7 +464,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_put_that_broke_off_after_minutes_of_a_slow_line_is_repeated() {
-        /// Each put takes ten minutes, and the first three break off then.
+        /// Each put takes ten minutes, and the first three then fail.
         struct Slow(Memory, AtomicUsize);
 
         #[async_trait]
@@ -522,7 +522,7 @@ mod tests {
         other_end[999] = 2;
         let mut other_middle = ours.to_vec();
         other_middle[500] = 2;
-        // Seen in a pack's header or trailer and anywhere in others; what differs only inside a pack shows in its trailer's hash.
+        // A difference is detected in a pack's header or trailer, and anywhere in other objects. The trailer's hash covers the rest of a pack.
         for (name, stored) in [
             ("packs/00/w/00000000", other_end.clone()),
             ("packs/00/w/00000000", ours[..999].to_vec()),

@@ -24,10 +24,10 @@ use crate::text;
 pub(super) struct Trust(Vec<CertificateDer<'static>>);
 
 impl Trust {
-    /// Reads PEM, in whatever encoding an editor left it, or one certificate as DER, which is how Windows exports them.
+    /// Parses PEM in any text encoding, or one DER certificate, which is how Windows exports them.
     pub(super) fn read(bytes: Option<&[u8]>) -> Result<Self, String> {
         let Some(bytes) = bytes else { return Ok(Self::default()) };
-        // No text begins with these bytes.
+        // This is the start of DER. No text begins with these bytes.
         if let [0x30, 0x80..=0xff, ..] = bytes {
             return Ok(Self(vec![CertificateDer::from(bytes.to_vec())]));
         }
@@ -45,16 +45,13 @@ impl Trust {
         &self.0
     }
 
-    /// Whether one of them may be the certificate that a server shows: that of an authority of its own, for a host.
+    /// Whether one of them may also be a server's certificate: a CA certificate with a subject alternative name.
     pub(super) fn has_server(&self) -> bool {
         self.0.iter().any(is_server)
     }
 
-    /// Makes connections if [`Self::has_server`]. rustls accepts no authority's certificate for a server, so this code
-    /// checks the certificates that the person named.
-    ///
-    /// # Errors
-    /// When a certificate is none, or the system has none.
+    /// Builds the TLS configuration for the case of [`Self::has_server`], because rustls rejects a CA certificate as a server's certificate.
+    /// Fails if a certificate is invalid, or if the system has no root certificates.
     pub(super) fn connections(&self, with_system: bool) -> Result<ClientConfig, rustls::Error> {
         let provider = CryptoProvider::get_default()
             .map_or_else(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()), Arc::clone);
@@ -90,12 +87,11 @@ fn is_server(certificate: &CertificateDer<'_>) -> bool {
     })
 }
 
-/// Believes a server that shows one of these very certificates, and else whom the others believe.
+/// Accepts a server that presents exactly one of `servers`, and leaves all other servers to `others`.
 ///
-/// `openssl req -x509` makes an authority's certificate, and people use it directly for a server. According to RFC 5280
-/// an authority may only sign with it, so rustls refuses it. If a person named exactly this certificate as trusted,
-/// accepting it gives nobody more power: whoever has its key could make a trusted certificate for any host. The host's
-/// name and the dates must still be right, and the handshake proves that the server has the key.
+/// `openssl req -x509` makes a CA certificate, and people use it directly for a server. RFC 5280 lets a CA only sign with it, so rustls refuses it.
+/// Accepting a certificate that the user trusts grants no new power: the holder of its key could issue a trusted certificate for any host.
+/// The host name and the dates must still be right, and the handshake proves that the server has the key.
 #[derive(Debug)]
 struct Verifier {
     servers: Vec<CertificateDer<'static>>,
@@ -159,13 +155,13 @@ fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Ce
     }
 }
 
-/// What rustls found wrong, where that is why a request failed.
+/// Finds the rustls error, if any, in an error chain.
 pub(super) fn cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     sources(error).find_map(|error| {
         if let Some(found) = error.downcast_ref() {
             return Some(found);
         }
-        // The sources of an I/O error leave out the error inside it, and only this call returns it.
+        // `io::Error::source` skips the wrapped error, so use `get_ref`.
         let mut outer = error.downcast_ref::<io::Error>()?;
         loop {
             let inner = outer.get_ref()?;
@@ -177,8 +173,7 @@ pub(super) fn cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::
     })
 }
 
-/// Whether the next connection will end the same way: a certificate that nobody vouches for, a server that speaks no TLS. What an overloaded
-/// server or a broken line causes passes.
+/// Whether an error is permanent, such as an untrusted certificate or a server without TLS. Overload and broken links are transient.
 pub(super) fn is_lasting(error: &rustls::Error) -> bool {
     use AlertDescription as Alert;
     match error {
@@ -199,7 +194,7 @@ pub(super) fn is_lasting(error: &rustls::Error) -> bool {
     }
 }
 
-/// Why a certificate is refused, and what a person can do about it.
+/// Explains why a certificate was rejected, and how to fix it.
 pub(super) fn describe(error: &rustls::Error, host: &str) -> Option<String> {
     let rustls::Error::InvalidCertificate(why) = error else {
         return None;
@@ -219,7 +214,7 @@ pub(super) fn describe(error: &rustls::Error, host: &str) -> Option<String> {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => Some(format!(
             "{error}; this command makes a certificate for the host: {made}"
         )),
-        // These errors come from webpki, and only their text shows them here.
+        // This error comes from webpki, and only its text identifies it here.
         CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => Some(format!(
             "its certificate belongs to an authority; it works only if it contains the host's name, and the store's ca_certificates_file names it. This command makes such a certificate: {made}"
         )),

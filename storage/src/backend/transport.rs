@@ -1,8 +1,8 @@
 //! Sends the body of a put in slices, as fast as the job's limits and the connection allow.
 //!
-//! object_store's own client takes a whole body, and sends it as fast as the connection can: 32 MiB of a pack at once.
-//! Nobody sees how far it is. So a put carries its body beside the request, and uses a second client with the same
-//! options. object_store still signs the request and sets its length. This module only decides when the bytes go out.
+//! object_store's own client sends a whole body, such as a 32 MiB pack, at full speed and without reporting progress.
+//! So a put carries its body in a request extension, and uses a second client with the same options.
+//! object_store still signs the request and sets its length. This module only decides when the bytes go out.
 
 use std::error::Error;
 use std::io;
@@ -23,7 +23,7 @@ use tresor_vocabulary::causes::sources;
 use super::tls::Trust;
 use crate::throttle::Pace;
 
-/// A body, and what its bytes have to pass.
+/// A request body and its throttles.
 #[derive(Debug, Clone)]
 pub(super) struct PacedBody {
     buffers: PutPayload,
@@ -38,7 +38,7 @@ impl PacedBody {
         }
     }
 
-    /// Its MD5, as the header Content-MD5 has it.
+    /// Computes the value of the `Content-MD5` header.
     pub(super) async fn digest(&self) -> Result<HeaderValue, HttpError> {
         let failed = |error| HttpError::new(HttpErrorKind::Request, error);
         let buffers = self.buffers.clone();
@@ -54,15 +54,14 @@ impl PacedBody {
     }
 }
 
-/// How long to wait for a connection, where the options do not say.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A client whose bodies are streams.
+/// An HTTP client that streams request bodies.
 #[derive(Debug)]
 pub(super) struct Transport(reqwest::Client);
 
 impl Transport {
-    /// As object_store makes its own: the same proxies, certificates and rules.
+    /// Builds the client with the same proxies, certificates and options as object_store's own.
     pub(super) fn new(options: &ClientOptions, trust: &Trust) -> object_store::Result<Self> {
         Self::build(options, trust).map_err(|source| object_store::Error::Generic {
             store: "HTTP client",
@@ -70,7 +69,7 @@ impl Transport {
         })
     }
 
-    /// For requests without such a body.
+    /// Returns a client for requests without a paced body.
     pub(super) fn client(&self) -> HttpClient {
         HttpClient::new(self.0.clone())
     }
@@ -123,7 +122,7 @@ impl Transport {
         Ok(Self(builder.build()?))
     }
 
-    /// Sends a request with another body than its own.
+    /// Sends a request with `body` in place of its own.
     pub(super) async fn send(&self, request: HttpRequest, body: PacedBody) -> Result<HttpResponse, HttpError> {
         let (parts, _) = request.into_parts();
         let url = parts
@@ -141,7 +140,7 @@ impl Transport {
         if let Some(headers) = response.headers_mut() {
             headers.clone_from(answer.headers());
         }
-        // The answer to a put has a few lines.
+        // The response to a put is short, so buffer it.
         let text = answer.bytes().await.map_err(read_error)?;
         response
             .body(text.into())
@@ -165,7 +164,7 @@ fn read_error(error: reqwest::Error) -> HttpError {
     HttpError::new(kind, error.without_url())
 }
 
-/// A connection that ended before the answer did. Where it was closed in order there is no error of I/O, and hyper says so.
+/// Whether the connection ended before the response did. An orderly close causes no I/O error, so hyper's errors count, too.
 fn is_cut(error: &reqwest::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     let is_closed = |error: &hyper::Error| {

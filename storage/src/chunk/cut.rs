@@ -12,7 +12,7 @@ use super::profile::{Lengths, Profile};
 use crate::bounds::GRAIN;
 use crate::keys::Key;
 
-/// A hole or a chunk of a segment, by its length. Tiles cover a segment without a gap.
+/// The length of a hole or a chunk. Tiles cover a segment without gaps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tile {
     /// Reads as zeros.
@@ -20,7 +20,7 @@ pub enum Tile {
         /// Length in grains.
         grains: u16,
     },
-    /// A chunk.
+    /// Contains data.
     Chunk {
         /// Length in grains.
         grains: u8,
@@ -37,7 +37,7 @@ impl Tile {
     }
 }
 
-/// Cuts segments of one vault. Cheap to clone; holds the cut key.
+/// The content-defined chunker of one vault. Cheap to clone; holds the cut key.
 #[derive(Clone)]
 pub struct Cutter {
     lengths: Lengths,
@@ -53,7 +53,7 @@ impl std::fmt::Debug for Cutter {
 }
 
 impl Cutter {
-    /// Makes one for a vault's profile and its `K_cut`.
+    /// Creates the chunker from a vault's profile and its `K_cut`.
     pub fn new(profile: Profile, cut: &Key) -> Self {
         let derived = cut.derive("tresor v1 cut mac", &[]);
         let mut key = [0; 16];
@@ -78,7 +78,7 @@ impl Cutter {
     /// continue beyond the data, so it is left out. Returns the number of grains used.
     ///
     /// # Panics
-    /// When `data` is not whole grains or longer than a segment.
+    /// If `data` ends inside a grain, or is longer than a segment.
     pub fn cut(&self, data: &[u8], at_end: bool, tiles: &mut Vec<Tile>) -> u32 {
         let (grains, rest) = data.as_chunks::<{ GRAIN as usize }>();
         assert!(

@@ -1,4 +1,4 @@
-//! Finds zeros.
+//! Detects all-zero data.
 
 /// Whether all bytes are zero. Runs at memory speed: whole blocks are or-ed together before one test.
 pub fn is_zero(bytes: &[u8]) -> bool {

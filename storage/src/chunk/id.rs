@@ -1,11 +1,11 @@
-//! Names content by BLAKE3 with keys of the vault: one key for each kind.
+//! Computes content ids with keyed BLAKE3, using one vault key for each kind of piece.
 //!
-//! The same plaintext has another name in each vault. Without the key nobody can test a guess.
+//! The same plaintext has a different id in each vault. Without the key, nobody can test a guess.
 
 use crate::ids::ChunkId;
 use crate::keys::{Key, Keyring};
 
-/// The keys under which content is named.
+/// The keys for computing content ids.
 #[derive(Debug, Clone)]
 pub struct IdKeys {
     chunk: Key,
@@ -26,22 +26,22 @@ impl IdKeys {
         }
     }
 
-    /// Names a chunk by its plaintext.
+    /// Computes a chunk's id from its plaintext.
     pub fn chunk(&self, plain: &[u8]) -> ChunkId {
         name(&self.chunk, plain)
     }
 
-    /// Names a leaf by its entries.
+    /// Computes a leaf's id from its entries.
     pub fn leaf(&self, entries: &[u8]) -> ChunkId {
         name(&self.leaf, entries)
     }
 
-    /// Names a node by its children.
+    /// Computes a node's id from its children.
     pub fn node(&self, children: &[u8]) -> ChunkId {
         name(&self.node, children)
     }
 
-    /// Names a root.
+    /// Computes a root's id.
     pub fn root(&self, root: &[u8]) -> ChunkId {
         name(&self.root, root)
     }

@@ -1,8 +1,8 @@
-//! Fingerprints of segments. They show at the speed of memory that a segment has not changed.
+//! Fingerprints of segments, which detect unchanged segments at memory speed.
 //!
 //! A fingerprint is the AEGIS-128L MAC of a whole segment with a key of the vault. The node above the leaf stores it
-//! beside the leaf's name. If a segment has the parent's fingerprint, it counts as the parent's, and is neither cut nor
-//! hashed. So an unchanged disk costs only as much as reading memory, a tenth of naming its chunks.
+//! beside the leaf's id. A segment with the same fingerprint as in the parent point is reused, and is neither chunked nor hashed.
+//! So an unchanged disk costs only as much as reading memory, a tenth of hashing its chunks.
 //!
 //! This is safe. Nobody outside has the key, so two different segments have the same 128-bit tag with probability 2⁻¹²⁸.
 //! Somebody who chooses content without the key, for instance in a guest, can only guess once for each backup of a segment.
@@ -23,14 +23,14 @@ impl std::fmt::Debug for Fingerprint {
     }
 }
 
-/// Takes the fingerprints of one vault. Cheap to clone; holds their key.
+/// Computes the fingerprints of one vault. Cheap to clone; holds their key.
 #[derive(Clone)]
 pub struct Fingerprinter {
     mac: Aegis128LMac<16>,
 }
 
 impl Fingerprinter {
-    /// Makes one for a vault's `K_cut`.
+    /// Derives the fingerprint key from a vault's `K_cut`.
     pub fn new(cut: &Key) -> Self {
         let derived = cut.derive("tresor v1 segment fingerprint", &[]);
         let mut key = [0; 16];
@@ -40,24 +40,24 @@ impl Fingerprinter {
         }
     }
 
-    /// The fingerprint of a segment, which the disk's end may have cut short (then in whole grains).
+    /// Computes a segment's fingerprint. The last segment of a disk may be shorter, but consists of whole grains.
     pub fn of(&self, segment: &[u8]) -> Fingerprint {
         let mut print = self.begin();
         print.add(segment);
         print.finish()
     }
 
-    /// Begins the fingerprint of a segment that comes in pieces.
+    /// Starts an incremental fingerprint.
     pub fn begin(&self) -> Printing {
         Printing(self.mac.clone())
     }
 }
 
-/// A fingerprint that is being taken. It does not matter where the pieces end.
+/// An incremental fingerprint. The result does not depend on how the input is split.
 pub struct Printing(Aegis128LMac<16>);
 
 impl Printing {
-    /// Takes the next bytes of the segment.
+    /// Adds the next bytes of the segment.
     pub fn add(&mut self, piece: &[u8]) {
         self.0.update(piece);
     }

@@ -1,23 +1,23 @@
-//! Cutting profiles. A vault keeps its profile for life, because chunks of two profiles hardly ever match.
+//! Chunking profiles. A vault never changes its profile, because chunks of two profiles hardly ever match.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::error::FormatError;
 
-/// How long chunks get, by the number in roots.
+/// The distribution of chunk sizes. Recipe roots store the discriminant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Profile {
-    /// 16 KiB at least, about 28 KiB on average, 128 KiB at most: what VM disks deduplicate best at.
+    /// 16 KiB at least, about 28 KiB on average, 128 KiB at most. VM disks deduplicate best with this.
     #[default]
     Grain32k = 1,
     /// 16 KiB at least, about 60 KiB on average: half as many chunks, 4 % more bytes.
     Grain64k = 2,
-    /// 64 KiB always: for disks of databases that move nothing, and for comparison.
+    /// Always 64 KiB: for database disks whose data never moves, and for comparison.
     Fixed64k = 3,
 }
 
-/// The numbers of a profile, in grains.
+/// The parameters of a profile, in grains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lengths {
     pub(crate) min: u32,
@@ -27,7 +27,7 @@ pub(crate) struct Lengths {
 }
 
 impl Profile {
-    /// All of them.
+    /// All profiles.
     pub const ALL: [Self; 3] = [Self::Grain32k, Self::Grain64k, Self::Fixed64k];
 
     pub(crate) const fn lengths(self) -> Lengths {

@@ -3,7 +3,7 @@
 //! The input is the parent's tiles of a segment, and the grains that may have changed. The module asks for the fewest bytes that give the
 //! same tiles as cutting the whole segment. It starts at the last cut before a changed grain. That cut must be strictly before the grain,
 //! because the chunk that ended there may now go on. It stops where a new cut meets an old one behind the change, because from there on
-//! the rule sees the same bytes in the same state. In a hole, every grain is such a place, because no chunk reaches past a zero grain.
+//! the rule sees the same bytes in the same state. In a hole, every grain counts as a cut, because no chunk reaches past a zero grain.
 //!
 //! It reads nothing itself: [`Recut::step`] says what it needs, and [`Recut::supply`] takes the data.
 
@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use super::cut::{Cutter, Tile};
 use crate::bounds::GRAIN;
 
-/// How far beyond a change the first read goes, and how much each further read adds. It is the mean length of a chunk, so most changes need one read.
+/// Read-ahead in grains, past a change and for each further read. It is the mean chunk length, so most changes need one read.
 const READ_AHEAD: u32 = 8;
 
 /// What [`Recut`] wants next.
@@ -45,14 +45,14 @@ pub struct Recut<'a> {
 
 #[derive(Debug)]
 struct Run {
-    /// Where changes that the run must cover end.
+    /// End of the changes that the run must cover.
     changed_end: u32,
     /// Bytes of grains from `done` on.
     data: BytesMut,
 }
 
 impl<'a> Recut<'a> {
-    /// Begins. `changed` are ranges of grains in any order; what lies outside the segment is ignored.
+    /// Starts a recut. `changed` are ranges of grains in any order. Grains outside the segment are ignored.
     pub fn new(cutter: &'a Cutter, parent: &'a [Tile], changed: &[Range<u32>]) -> Self {
         let mut starts = Vec::with_capacity(parent.len() + 1);
         let mut at = 0;
@@ -106,10 +106,10 @@ impl<'a> Recut<'a> {
         Need::Read(have..want)
     }
 
-    /// Takes the bytes last asked for (whole grains; the last one of a disk padded with zeros).
+    /// Takes the bytes last requested, in whole grains. A disk's last grain is padded with zeros.
     ///
     /// # Panics
-    /// When nothing was asked for, or the length is another.
+    /// If nothing was requested, or the length is wrong.
     pub fn supply(&mut self, bytes: &[u8]) {
         let total = *self.starts.last().expect("there is a first start");
         let mut run = self.run.take().expect("bytes were asked for");
@@ -133,17 +133,14 @@ impl<'a> Recut<'a> {
         }
     }
 
-    /// The tiles that cover the segment as it is now. A chunk that was read anew has its bytes beside it. One without bytes is the
-    /// parent's, which has a chunk of that length at the same place.
-    ///
-    /// # Panics
-    /// When [`Recut::step`] did not say `Done`.
+    /// Returns the segment's new tiles. A chunk that was read again has its bytes. Any other chunk is the parent's, with the same offset and length.
+    /// Panics unless [`Recut::step`] has returned `Done`.
     pub fn finish(self) -> Vec<(Tile, Option<Bytes>)> {
         assert_eq!(Some(&self.done), self.starts.last(), "asked before it was done");
         self.out
     }
 
-    /// Whether the cut at `done` is behind all changes of the run and is a cut of the parent too.
+    /// Whether the cut at `done` is past all changes of the run, and is also a cut of the parent.
     fn meets(&self, run: &mut Run) -> bool {
         while let Some(more) = self
             .changed
@@ -182,7 +179,7 @@ impl<'a> Recut<'a> {
             let upto = self.starts[index + 1].min(end);
             match self.parent[index] {
                 Tile::Hole { .. } => self.push_hole((upto - self.done) as u16),
-                // Tiles are kept completely, because they end only at cuts of the parent.
+                // A kept chunk is never split, because `end` is a cut of the parent.
                 chunk @ Tile::Chunk { .. } => self.out.push((chunk, None)),
             }
             self.done = upto;
@@ -261,7 +258,7 @@ mod tests {
                 let start = start.min(old.len() as u32);
                 let end = (start + length).min(old.len() as u32);
                 for (i, grain) in new[start as usize..end as usize].iter_mut().enumerate() {
-                    // `None`: called changed, but was written with what was there.
+                    // `None`: marked as changed, but rewritten with the same content.
                     *grain = value.map_or(*grain, |v| if v == 0 { 0 } else { v.wrapping_add(i as u8) });
                 }
                 changed.push(start..end);

@@ -1,4 +1,4 @@
-//! Compares the names of two stores. Each is listed once.
+//! Compares the listings of two stores. Each store is listed once.
 
 use std::collections::BTreeSet;
 
@@ -11,27 +11,27 @@ use crate::ids::PackId;
 use crate::index::rebuild::PackList;
 use crate::vault::names;
 
-/// What one store lacks and another one has.
+/// Objects that one store lacks and the other has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lacks {
-    /// Packs with their lengths. One that has another length in both stores is missing in each.
+    /// Packs with their lengths. A pack whose length differs between the stores counts as missing in both.
     pub packs: PackList,
     /// Index segments.
     pub segments: Vec<PackId>,
     /// Manifests.
     pub points: Vec<(ItemId, PointId)>,
-    /// Names of key revisions, lists of packs, and objects in `moved/`.
+    /// Names of key revisions, pack lists, and objects in `moved/`.
     pub others: Vec<String>,
 }
 
-/// Two stores, compared.
+/// The differences between two stores.
 #[derive(Debug, Clone, Default)]
 pub struct Compared {
-    /// What the first one lacks.
+    /// Objects that the first store lacks.
     pub one_lacks: Lacks,
-    /// What the other one lacks.
+    /// Objects that the second store lacks.
     pub other_lacks: Lacks,
-    /// Packs of the other one.
+    /// All packs of the second store.
     pub other_packs: PackList,
 }
 
@@ -44,13 +44,9 @@ struct Has {
     others: BTreeSet<String>,
 }
 
-/// Says what each of two stores lacks that the other one has.
+/// Lists both stores, and returns the objects that each one lacks.
 ///
-/// ◆ A listing may leave names out. So a store does not count as complete by this alone: a verify has to compare its names with those that index segments and the
-/// log know.
-///
-/// # Errors
-/// Those of the stores.
+/// ◆ A listing may omit names, so this alone does not prove a store complete. A verify must check its names against index segments and the log.
 pub async fn compare(one: &dyn Backend, other: &dyn Backend) -> Result<Compared> {
     let (one, other) = futures::future::try_join(Has::list(one), Has::list(other)).await?;
     Ok(Compared {
@@ -70,7 +66,7 @@ impl Has {
             names::KEYS,
             names::LISTS,
             names::MOVED,
-            // These come last: whatever needs a pack comes after it.
+            // List packs last, because a pack is written before any object that needs it.
             names::PACKS,
         ];
         for folder in folders {
@@ -105,7 +101,7 @@ impl Has {
     }
 }
 
-/// Names of other shapes belong to nobody.
+/// Whether a name belongs in `others`. Unknown names are ignored.
 fn is_other(name: &str) -> bool {
     names::parse_key_revision(name).is_some()
         || names::parse_list(name).is_some()

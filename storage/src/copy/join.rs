@@ -1,4 +1,4 @@
-//! Makes a place a store of a vault. It may be repeated: each copy job begins with it.
+//! Initializes a location as a store of a vault. This is idempotent, and each copy job begins with it.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::vault::header::header_hash;
 use crate::vault::revisions::{delete_superseded, read_revisions};
 use crate::vault::{VaultError, names};
 
-/// Whose store a place becomes.
+/// The vault that a new store joins.
 #[derive(Clone, Copy)]
 pub struct Joining<'a> {
     /// Our claim, as it is in the other stores.
@@ -22,15 +22,15 @@ pub struct Joining<'a> {
     pub keys: &'a Opened,
     /// The other stores of the vault, the main one among them.
     pub others: &'a [Arc<dyn Backend>],
-    /// The place's URL, for people.
+    /// The new store's URL, for messages.
     pub url: &'a str,
 }
 
-/// Puts our claim, the keys and the header into a place, in this order. So it is a vault only when somebody can open it, and nobody else may write to it.
+/// Writes our claim, the keys and the header, in this order. So the location becomes a vault only when it can be opened and is fenced.
 ///
 /// # Errors
-/// [`VaultError::VaultExists`] if another vault is there, [`VaultError::TakenOver`] if a claim outranks ours there, and [`VaultError::UnfitStore`] if the place
-/// cannot hold a vault, or is one of the others. Those of the stores.
+/// [`VaultError::VaultExists`] if another vault is there, and [`VaultError::TakenOver`] if a claim outranks ours there.
+/// [`VaultError::UnfitStore`] if the location cannot hold a vault, or is one of the other stores.
 pub async fn join(new: &dyn Backend, joining: &Joining<'_>) -> Result<()> {
     let Joining {
         claim,
@@ -44,13 +44,13 @@ pub async fn join(new: &dyn Backend, joining: &Joining<'_>) -> Result<()> {
         stores: others,
     };
     match new.read(names::HEADER, HEADER_MAX).await {
-        // None of the others is here, since each of them has a header.
+        // This cannot be one of the other stores, since each of them has a header.
         Err(BackendError::NotFound(..)) => {
             fit(new, url).await?;
         }
         Ok(there) => {
             if header_hash(&there) != header {
-                // Where our claim is, this is our header, and it is damaged.
+                // If our claim is there, the header is ours but damaged.
                 if !list_claims(new).await?.listed.contains(&claim.listed) {
                     return Err(exists(new, url).await.into());
                 }
@@ -63,7 +63,7 @@ pub async fn join(new: &dyn Backend, joining: &Joining<'_>) -> Result<()> {
     check_below(new, claim.vault, claim.listed).await?;
     put_fence(new, claim.vault, &claim.claimed_at, &claim.program).await?;
     match put_claim(new, claim).await {
-        // Its name has our number and cluster, so it is ours. Only its words for people differ.
+        // The name has our number and cluster, so the claim is ours. Only its descriptive text differs.
         Err(Error::Vault(VaultError::Collision(..))) => {}
         put => put?,
     }
@@ -71,11 +71,11 @@ pub async fn join(new: &dyn Backend, joining: &Joining<'_>) -> Result<()> {
     bring_keys(new, &from, keys).await?;
     bring(new, &from, names::HEADER, header).await?;
     check_standing(new, claim.vault, claim.listed).await?;
-    // The current revision was just read there. So the secrets that were taken away open nothing any more.
+    // The current revision was just read from the new store. Delete superseded ones, so that revoked secrets open nothing.
     delete_superseded(new, &keys.revision).await
 }
 
-/// Brings an object without which the place is no vault.
+/// Copies a mandatory object. Fails if no source has it intact.
 async fn bring(new: &dyn Backend, from: &Sources<'_>, name: &str, hash: ObjectHash) -> Result<()> {
     match from.object(new, name, Some(hash)).await? {
         Copy::Put(_) | Copy::There => Ok(()),
@@ -83,9 +83,8 @@ async fn bring(new: &dyn Backend, from: &Sources<'_>, name: &str, hash: ObjectHa
     }
 }
 
-/// ◆ Refuses a place that is another store of the vault already ([`find_place`]).
-///
-/// A store that does not answer now is passed over: each copy job asks this again.
+/// ◆ Refuses a location that is already another store of the vault ([`find_place`]).
+/// An unreachable store is skipped, because each copy job checks again.
 async fn refuse_same_place(new: &dyn Backend, joining: &Joining<'_>) -> Result<()> {
     let place = find_place(new, joining.others).await;
     match place.doing(|| format!("try the store {}", joining.url))? {
@@ -94,7 +93,7 @@ async fn refuse_same_place(new: &dyn Backend, joining: &Joining<'_>) -> Result<(
     }
 }
 
-/// Brings the revision of the keys that counts, and others that it does not contain.
+/// Copies the current key revision, and all revisions that it does not supersede.
 async fn bring_keys(new: &dyn Backend, from: &Sources<'_>, keys: &Opened) -> Result<()> {
     let current = keys.revision.object_name();
     bring(new, from, &current, keys.hash).await?;

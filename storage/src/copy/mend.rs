@@ -1,6 +1,6 @@
-//! Replaces damaged objects by whole ones, in one atomic step.
+//! Repairs damaged objects by overwriting them atomically.
 //!
-//! ◆ Nothing is deleted to be created again. A delete that is repeated may arrive late, and then takes the new object with it.
+//! ◆ Never delete and recreate an object. A retried delete may arrive late, and would then remove the new object.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,21 +18,15 @@ use crate::seal::{FrameHeader, FrameKind, OBJECT_HEADER};
 use crate::tasks::finished;
 use crate::vault::names;
 
-/// Puts a whole pack over a damaged one. If no store has it whole, it is put together from the good frames of all copies.
+/// Overwrites a damaged pack with an intact one. If no store has one, the pack is assembled from the intact frames of all copies.
 ///
-/// ◆ The caller makes sure that no list has let the pack go.
-///
-/// # Errors
-/// Those of the stores.
+/// ◆ The caller must ensure that no pack list calls the pack gone.
 pub async fn mend(from: &Sources<'_>, to: &dyn Backend, pack: PackId) -> Result<Copy> {
     let wanted = from.wanted(names::pack(pack), None);
     from.mend(to, &wanted).await
 }
 
-/// Puts any other object over the one that a store has, unless both are the same. `hash` is its BLAKE3, if that is known.
-///
-/// # Errors
-/// Those of the stores.
+/// Overwrites an object other than a pack with a source's copy, unless both are equal. `hash` is its BLAKE3, if known.
 pub async fn mend_object(from: &Sources<'_>, to: &dyn Backend, name: &str, hash: Option<[u8; 32]>) -> Result<Copy> {
     let wanted = from.wanted(name.to_owned(), hash);
     from.mend(to, &wanted).await
@@ -43,7 +37,7 @@ impl Sources<'_> {
         let there = match to.read(&wanted.name, wanted.length_max()).await {
             Ok(bytes) => Some(bytes),
             Err(BackendError::NotFound(..)) => None,
-            // What is too long is no copy of it.
+            // An oversized object is not a usable copy.
             Err(BackendError::TooLarge(..)) => None,
             Err(error) => return Err(error).doing(|| format!("mend {}", wanted.name)),
         };
@@ -58,7 +52,7 @@ impl Sources<'_> {
             (Found::Damaged(mut copies), Some(pack)) => {
                 copies.extend(there.clone());
                 let vault = wanted.vault;
-                // It hashes the pack, maybe several times.
+                // This hashes the pack, possibly several times.
                 let joined = tokio::task::spawn_blocking(move || join_frames(vault, pack, &copies));
                 finished(joined.await).flatten()
             }
@@ -75,7 +69,7 @@ impl Sources<'_> {
     }
 }
 
-/// Puts a pack together from the good frames of damaged copies. None: some of it is good nowhere.
+/// Assembles a pack from the intact frames of damaged copies. Returns `None` if some part is damaged in all copies.
 fn join_frames(vault: VaultId, pack: PackId, copies: &[Bytes]) -> Option<Bytes> {
     let mut joined = vec![0; OBJECT_HEADER];
     for number in 0.. {
@@ -94,7 +88,7 @@ fn join_frames(vault: VaultId, pack: PackId, copies: &[Bytes]) -> Option<Bytes> 
             break;
         }
     }
-    // Header and trailer have no checksums of their own. So the hash in the trailer tells which ones are good.
+    // Header and trailer have no checksums of their own. So try each combination against the hash in the trailer.
     let end = joined.len();
     joined.resize(end + TRAILER, 0);
     let all = |place: Range<usize>| -> BTreeSet<&[u8]> {

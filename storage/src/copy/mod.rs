@@ -1,9 +1,9 @@
-//! Brings objects of a vault from its stores to another one, and mends what is damaged there. No step of this needs a key, but for [`Needed`].
+//! Replicates a vault's objects to another store, and repairs damaged ones there. Only [`Needed`] needs a key.
 //!
-//! ◆ Only bytes that pass all checks are copied. Otherwise a damaged pack would count as whole in the new store, and the last good copy could burn.
+//! ◆ Only bytes that pass all checks are copied. Otherwise a damaged pack would count as intact there, and the last good copy could be lost.
 //!
-//! `join` makes a place a store of the vault, and `place` tells whether it is another one already. `compare` says what a store lacks. `mend` overwrites what is
-//! damaged. `seed` copies a whole vault.
+//! `join` initializes a new store, and `place` detects whether it is an alias of another one. `compare` finds what a store lacks.
+//! `mend` repairs damaged objects. `seed` copies a whole vault.
 
 mod compare;
 mod join;
@@ -37,25 +37,25 @@ pub use needed::Needed;
 pub use place::{Place, find_place, find_place_of_full};
 pub use seed::{Seeded, seed};
 
-/// Where a vault's objects are read, the nearest store first.
+/// The stores from which a vault's objects are copied.
 #[derive(Clone, Copy)]
 pub struct Sources<'a> {
-    /// The vault.
+    /// The vault that the objects must belong to.
     pub vault: VaultId,
-    /// The stores.
+    /// The source stores, nearest first.
     pub stores: &'a [Arc<dyn Backend>],
 }
 
-/// What became of a copy.
+/// The outcome of copying one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Copy {
-    /// It was put, with so many bytes.
+    /// The object was written, with this many bytes.
     Put(u64),
-    /// It was there.
+    /// The destination already had the object.
     There,
-    /// No source has it. All of them said so.
+    /// Every source confirmed that it lacks the object.
     Missing,
-    /// No source has it whole.
+    /// No source has an intact copy.
     Damaged,
 }
 
@@ -64,11 +64,11 @@ pub enum Copy {
 struct Wanted {
     vault: VaultId,
     name: String,
-    /// The BLAKE3 that it must have, if that is known. It is for manifests, the header, and the keys.
+    /// The expected BLAKE3 hash, if known. Manifests, the header and the keys have one.
     hash: Option<[u8; 32]>,
 }
 
-/// What the sources have of an object.
+/// The result of looking for an object in the sources.
 enum Found {
     Whole(Bytes),
     /// The damaged copies, as far as they could be read.
@@ -76,7 +76,7 @@ enum Found {
     Missing,
 }
 
-/// What a store has of an object.
+/// The state of an object in the destination store.
 enum There {
     Whole,
     Damaged,
@@ -84,19 +84,14 @@ enum There {
 }
 
 impl Sources<'_> {
-    /// Brings a pack to a store, unless it is there. One that was cut there is mended.
-    ///
-    /// # Errors
-    /// Those of the store. Also if no source has the pack whole, and one of them does not answer.
+    /// Copies a pack to a store that lacks it, or repairs a truncated copy there.
+    /// Also fails if no source has an intact copy and one source is unreachable.
     pub async fn pack(&self, to: &dyn Backend, pack: PackId) -> Result<Copy> {
         let wanted = self.wanted(names::pack(pack), None);
         self.bring(to, &wanted).await
     }
 
-    /// Brings any other object to a store, unless it is there and whole. `hash` is its BLAKE3, if that is known.
-    ///
-    /// # Errors
-    /// As [`Self::pack`].
+    /// Like [`Self::pack`], for any other object that is missing or damaged. `hash` is its BLAKE3, if known.
     pub async fn object(&self, to: &dyn Backend, name: &str, hash: Option<[u8; 32]>) -> Result<Copy> {
         let wanted = self.wanted(name.to_owned(), hash);
         self.bring(to, &wanted).await
@@ -120,7 +115,7 @@ impl Sources<'_> {
         };
         match to.create(&wanted.name, std::slice::from_ref(&bytes)).await {
             Ok(()) => {}
-            // Somebody else was quicker, and put the same.
+            // A concurrent copy wrote the same object first.
             Err(BackendError::Exists(..)) => {}
             Err(error) => return Err(error).doing(|| wanted.doing()),
         }
@@ -129,13 +124,13 @@ impl Sources<'_> {
 
     /// Looks for an object that passes all checks.
     ///
-    /// ◆ What no store has whole counts as lost, and points that need it are left out. One bad read is no reason for that. So everybody is asked once more.
+    /// ◆ An object without an intact copy counts as lost, and points that need it are skipped. One bad read must not cause that, so read twice.
     async fn find(&self, wanted: &Wanted) -> Result<Found> {
         let found = self.read(wanted).await?;
         if !matches!(found, Found::Damaged(_)) {
             return Ok(found);
         }
-        // It may be large.
+        // Free the damaged copies first, because they may be large.
         drop(found);
         self.read(wanted).await
     }
@@ -160,7 +155,7 @@ impl Sources<'_> {
             }
         }
         match (silent, damaged) {
-            // ◆ It may have what the others lack.
+            // ◆ The unreachable store may have what the others lack.
             (Some(error), _) => {
                 let unseen = BackendError::Unseen(wanted.name.clone(), error.into());
                 Err(unseen).doing(|| wanted.doing())
@@ -212,7 +207,7 @@ impl Wanted {
         }
     }
 
-    /// Looks whether a store has it. Of a pack only the length and the trailer are read: it is there as a whole or not at all, unless somebody cut it.
+    /// Checks whether a store has the object. For a pack, reads only the length and the trailer: puts are atomic, so this looks only for truncation.
     async fn there(&self, store: &dyn Backend) -> Result<There> {
         let look = async {
             if self.pack().is_none() {
@@ -232,7 +227,7 @@ impl Wanted {
         }
     }
 
-    /// Finds a store that lost or shortened what it acknowledged, before anything counts as whole there.
+    /// Detects a store that lost or truncated an acknowledged object, before anything counts as complete there.
     async fn read_back(&self, store: &dyn Backend, bytes: &Bytes) -> Result<Copy> {
         let length = bytes.len() as u64;
         let end = length.saturating_sub(TRAILER as u64);

@@ -1,4 +1,4 @@
-//! Says which packs points need. This is the only part here that needs keys.
+//! Finds the packs that points need. This is the only part of `copy` that needs keys.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use crate::manifest::Manifest;
 use crate::sweep::{MarkOptions, Marker, MovedPlaces};
 use crate::vault::Vault;
 
-/// Memory of the marks of one point. More of them wait on the disk.
+/// Memory for the marks of one point. Further marks spill to disk.
 const MEMORY: usize = 64 << 20;
 
-/// Packs that points need, each told once. So a first copy can bring the newest point of each machine before all else.
+/// Yields the packs that points need, each only once. So an initial copy can transfer each VM's newest point first.
 pub struct Needed {
     vault: Arc<Vault>,
     moves: Arc<MovedPlaces>,
@@ -23,7 +23,7 @@ pub struct Needed {
 }
 
 impl Needed {
-    /// Nothing was told yet. Marks that do not fit into memory wait in a file in `spill`.
+    /// Starts with no pack returned. Marks that do not fit into memory go to a file in `spill`.
     pub fn new(vault: Arc<Vault>, spill: &Path) -> Self {
         Self {
             moves: Arc::new(MovedPlaces::new(Arc::clone(&vault), None)),
@@ -33,10 +33,7 @@ impl Needed {
         }
     }
 
-    /// The packs that a point needs and that were not told before.
-    ///
-    /// # Errors
-    /// Also if a leaf or node of the point cannot be read.
+    /// Returns the packs that a point needs and that no earlier call returned. Fails if a leaf or node of the point is unreadable.
     pub async fn by(&mut self, point: &Manifest) -> Result<Vec<PackId>> {
         let options = MarkOptions {
             spill: self.spill.clone(),

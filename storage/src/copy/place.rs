@@ -1,6 +1,6 @@
-//! Tells whether several stores of a vault are one place, to which more than one URL leads.
+//! Detects stores of a vault whose different URLs lead to the same location.
 //!
-//! ◆ In such a place every point would count as whole in two stores, and one fire would take both. Whoever deletes one of them would delete the other.
+//! ◆ Every point there would count as two copies, although one disaster would destroy both. Deleting one store would delete the other.
 
 use std::sync::Arc;
 
@@ -10,24 +10,21 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 use crate::backend::{Backend, BackendError};
 use crate::error::{Doing as _, Result};
 
-/// What is put into one store, and looked for in others.
+/// Content of the probe object, which is written to one store and looked for in the others.
 const PROBE: &[u8] = b"which stores have this?";
 
-/// What other stores say of a place.
+/// Whether a store shares its location with another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// None of them is there.
+    /// No other store has this location.
     Own,
-    /// One of them is there: the first such one, by its position.
+    /// The index of the first other store with this location.
     Shared(usize),
-    /// This one did not answer, and no other one is there.
+    /// The store at this index did not answer, and no other store has this location.
     Unclear(usize),
 }
 
-/// Puts an object into a store, looks for it in others, and deletes it.
-///
-/// # Errors
-/// Those of `store`.
+/// Writes a probe object to `store`, looks for it in the others, and deletes it. Only errors of `store` are returned.
 pub async fn find_place(store: &dyn Backend, others: &[Arc<dyn Backend>]) -> Result<Place> {
     if others.is_empty() {
         return Ok(Place::Own);
@@ -47,12 +44,12 @@ pub async fn find_place(store: &dyn Backend, others: &[Arc<dyn Backend>]) -> Res
             Err(_) => {}
         }
     }
-    // A few bytes that stay do no harm.
+    // A leftover probe object does no harm.
     let _ = store.delete(&name).await;
     Ok(place)
 }
 
-/// As [`find_place`], also for a store that takes nothing any more. Then the others get the object.
+/// Like [`find_place`], but also works if `store` accepts no writes. The probe object is then written to the others.
 pub async fn find_place_of_full(store: &Arc<dyn Backend>, others: &[Arc<dyn Backend>]) -> Place {
     if let Ok(place) = find_place(store.as_ref(), others).await {
         return place;

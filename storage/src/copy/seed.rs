@@ -1,4 +1,4 @@
-//! Copies a whole vault from one store to another, without keys. So a first copy can travel on a disk.
+//! Copies a whole vault from one store to another, without keys. So a replica can be seeded by shipping a disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::verify::{Phase, Progress};
 
 /// Packs and index segments that are copied at the same time.
 const LARGE_AT_ONCE: usize = 4;
-/// Other objects.
+/// Other objects that are copied at the same time.
 const SMALL_AT_ONCE: usize = 16;
-/// How often everything is listed again, because objects went while others were copied.
+/// Maximum rounds of listing and copying. Another round follows if objects disappeared during one.
 const ROUNDS_MAX: u32 = 5;
-/// Folders in the order in which they are copied. ◆ What needs something comes after it: points after packs, and catalogues after lists.
+/// Prefixes in copy order. ◆ An object is copied after those that it needs: points after packs, and catalogues after lists.
 const FOLDERS: [(&str, usize); 10] = [
     (names::CLUSTER, SMALL_AT_ONCE),
     (names::KEYS, SMALL_AT_ONCE),
@@ -33,28 +33,25 @@ const FOLDERS: [(&str, usize); 10] = [
     (names::CATALOGUE, SMALL_AT_ONCE),
 ];
 
-/// What came of a copy.
+/// The result of seeding a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seeded {
-    /// The vault.
+    /// The vault that was copied.
     pub vault: VaultId,
-    /// Objects that were put.
+    /// Objects written.
     pub objects: u64,
-    /// Their bytes.
+    /// Bytes written.
     pub bytes: u64,
-    /// Objects that were there.
+    /// Objects that the destination already had.
     pub there: u64,
-    /// Objects that are damaged in the first store, and were left out.
+    /// Objects that are damaged in the source, and were skipped.
     pub damaged: Vec<String>,
-    /// Nobody stopped it before its end.
+    /// The copy ran to its end without being stopped.
     pub is_complete: bool,
 }
 
-/// Copies all objects of a vault. It may be repeated, and copies only what is missing then.
-///
-/// # Errors
-/// [`NoVault`](crate::vault::VaultError::NoVault) if there is none in `from`, [`VaultExists`](crate::vault::VaultError::VaultExists) if another one is in `to`. Those of the
-/// stores.
+/// Copies all objects of a vault. A repeated run copies only the missing ones.
+/// Fails with `NoVault` if `from` has no vault, and with `VaultExists` if `to` has another one.
 pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress) -> Result<Seeded> {
     let (header, _) = open_header(from.as_ref(), "the first store").await?;
     match open_header(to, "the other store").await {
@@ -79,7 +76,7 @@ pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress
         seeded.damaged.clear();
         seeded.there = 0;
         let all = list(from.as_ref()).await?;
-        // ◆ Where something went meanwhile, something else came that points need now. So points wait for a round in which nothing went.
+        // ◆ If an object disappeared, points may now need its unlisted replacement. So points wait for a round in which nothing disappeared.
         let mut has_gone = has_moved_since(from.as_ref(), &all[names::MOVED]).await?;
         let objects = all.values().map(|listed| listed.len() as u64).sum();
         let bytes = all.values().flatten().map(|(_, length)| length).sum();
@@ -119,7 +116,7 @@ pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress
     Err(BackendError::unavailable("copy", "the vault", why).into())
 }
 
-/// Lists all objects by folder, with their lengths. ◆ What needs something is listed before it. So everything that a listed point needs is listed, too.
+/// Lists all objects by prefix, with their lengths. ◆ Dependents are listed first, so everything that a listed point needs is listed, too.
 async fn list(from: &dyn Backend) -> Result<BTreeMap<&'static str, Vec<(String, u64)>>> {
     let mut all = BTreeMap::new();
     for (folder, _) in FOLDERS.into_iter().rev() {
@@ -135,9 +132,9 @@ async fn list_folder(from: &dyn Backend, folder: &str) -> Result<Vec<(String, u6
     Ok(known.collect())
 }
 
-/// Whether a cycle has moved something since `moved/` was listed.
+/// Whether garbage collection has moved pieces since `moved/` was listed.
 ///
-/// ◆ It may have deleted a pack before packs were listed. Then neither the pack nor the object that leads on from it was listed, and a point may need both.
+/// ◆ It may have deleted a pack before packs were listed. Then neither the pack nor its `moved/` object was listed, and a point may need both.
 async fn has_moved_since(from: &dyn Backend, listed: &[(String, u64)]) -> Result<bool> {
     let known: BTreeSet<&str> = listed.iter().map(|(name, _)| name.as_str()).collect();
     let now = list_folder(from, names::MOVED).await?;

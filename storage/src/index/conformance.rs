@@ -1,6 +1,6 @@
-//! What every implementation of [`ChunkIndex`] must do, as checks to run against a fresh, empty one.
+//! Conformance checks for every implementation of [`ChunkIndex`].
 //!
-//! Each check takes an index of its own and panics with what differs. Add a check here, and to `suite`, and all implementations are held to it.
+//! Each check takes a new, empty index, and panics on a violation. Add a check here and to `suite`, and it runs for all implementations.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tresor_vocabulary::ids::SessionId;
 use super::{Answer, ChunkIndex, IndexSession};
 use crate::ids::{ChunkId, ClusterId, Location, PackId, PartId, Writer};
 
-/// Makes one test of each check, for the index that the closure returns, beside what must outlive it.
+/// Generates one test per check. The closure returns a value to keep alive, and the index.
 #[cfg(test)]
 macro_rules! suite {
     ($fresh:expr) => {
@@ -42,7 +42,7 @@ macro_rules! suite {
 #[cfg(test)]
 pub(crate) use suite;
 
-/// A session of the cluster that all checks use. `start_epoch` is the number of the newest list when it opened.
+/// A session of the cluster that all checks use. `start_epoch` is the number of the newest pack list when it opened.
 pub fn session(number: u64, start_epoch: u64) -> IndexSession {
     IndexSession {
         cluster: ClusterId(0xc1),
@@ -51,7 +51,7 @@ pub fn session(number: u64, start_epoch: u64) -> IndexSession {
     }
 }
 
-/// The `n`-th id; neighbours are far apart, as hashes are.
+/// The `n`-th test id, which is a hash of `n`.
 pub fn id(n: u64) -> ChunkId {
     ChunkId(*blake3::hash(&n.to_le_bytes()).as_bytes())
 }
@@ -86,7 +86,7 @@ async fn locate(index: &dyn ChunkIndex, ids: &[ChunkId]) -> Vec<Option<Location>
     index.locate(ids).await.expect("the index answers readers")
 }
 
-/// See the name.
+/// Checks that only an insert, not a lookup, makes an id known.
 pub async fn unknown_ids_are_new_and_inserted_ones_known(index: Arc<dyn ChunkIndex>) {
     assert_eq!(lookup(&*index, &[id(1), id(2)]).await, [Answer::New, Answer::New]);
     assert_eq!(
@@ -103,7 +103,7 @@ pub async fn unknown_ids_are_new_and_inserted_ones_known(index: Arc<dyn ChunkInd
     assert!(index.count().await.expect("the index counts") >= 1);
 }
 
-/// See the name.
+/// Checks that a second insert does not replace a good location.
 pub async fn the_first_location_wins(index: Arc<dyn ChunkIndex>) {
     insert(&*index, &[(id(1), location(1, 1))]).await;
     insert(&*index, &[(id(1), location(2, 2)), (id(2), location(2, 2))]).await;
@@ -113,7 +113,7 @@ pub async fn the_first_location_wins(index: Arc<dyn ChunkIndex>) {
     );
 }
 
-/// See the name.
+/// Checks that only a different location replaces a lost entry.
 pub async fn a_lost_entry_is_new_until_another_location_is_inserted(index: Arc<dyn ChunkIndex>) {
     insert(&*index, &[(id(1), location(1, 1))]).await;
     lose(&*index, &[(id(1), location(1, 1))]).await;
@@ -134,7 +134,7 @@ pub async fn a_lost_entry_is_new_until_another_location_is_inserted(index: Arc<d
     );
 }
 
-/// See the name.
+/// Checks that `mark_lost` needs the exact location.
 pub async fn marking_another_location_lost_does_nothing(index: Arc<dyn ChunkIndex>) {
     insert(&*index, &[(id(1), location(1, 1))]).await;
     let near = Location {
@@ -157,11 +157,11 @@ pub async fn marking_another_location_lost_does_nothing(index: Arc<dyn ChunkInde
     );
 }
 
-/// See the name.
+/// Checks that results follow the order of the request.
 pub async fn answers_come_in_the_order_asked_also_for_repeated_ids(index: Arc<dyn ChunkIndex>) {
     let entries: Vec<_> = (0..50).map(|n| (id(n), location(n % 3, n as u32))).collect();
     insert(&*index, &entries).await;
-    // Down, up again, and each third id unknown.
+    // Descending, then ascending, and every third id is unknown.
     let asked: Vec<u64> = (0..50).rev().chain(0..50).flat_map(|n| [n, n, 1000 + n]).collect();
     let ids: Vec<ChunkId> = asked.iter().map(|n| id(*n)).collect();
     let expected = |n: &u64| (*n < 50).then(|| location(n % 3, *n as u32));
@@ -174,7 +174,7 @@ pub async fn answers_come_in_the_order_asked_also_for_repeated_ids(index: Arc<dy
     assert_eq!(lookup(&*index, &ids).await, answers);
 }
 
-/// See the name.
+/// Checks a large batch lookup.
 pub async fn ten_thousand_ids_are_answered_at_once(index: Arc<dyn ChunkIndex>) {
     let entries: Vec<_> = (0..10_000)
         .filter(|n| n % 2 == 0)
@@ -194,7 +194,7 @@ pub async fn ten_thousand_ids_are_answered_at_once(index: Arc<dyn ChunkIndex>) {
     }
 }
 
-/// See the name.
+/// Checks duplicate ids within one insert.
 pub async fn one_insert_takes_ids_twice_and_keeps_the_first(index: Arc<dyn ChunkIndex>) {
     insert(
         &*index,
@@ -222,7 +222,7 @@ pub async fn one_insert_takes_ids_twice_and_keeps_the_first(index: Arc<dyn Chunk
     assert_eq!(locate(&*index, &[id(1)]).await, [Some(location(1, 4))]);
 }
 
-/// See the name.
+/// Checks that damage records are deduplicated.
 pub async fn damage_is_noted_once_and_listed(index: Arc<dyn ChunkIndex>) {
     assert_eq!(index.damage().await.expect("the index lists damage"), []);
     let (one, two) = (
@@ -249,14 +249,14 @@ pub async fn damage_is_noted_once_and_listed(index: Arc<dyn ChunkIndex>) {
     );
 }
 
-/// See the name.
+/// Checks that `locate` omits lost entries.
 pub async fn readers_are_not_sent_to_lost_entries(index: Arc<dyn ChunkIndex>) {
     insert(&*index, &[(id(1), location(1, 1)), (id(2), location(1, 2))]).await;
     lose(&*index, &[(id(1), location(1, 1))]).await;
     assert_eq!(locate(&*index, &[id(1), id(2)]).await, [None, Some(location(1, 2))]);
 }
 
-/// See the name.
+/// Checks that concurrent sessions all see the same location.
 pub async fn one_of_many_concurrent_inserts_wins_for_all(index: Arc<dyn ChunkIndex>) {
     const TASKS: u64 = 16;
     const IDS: u64 = 40;
@@ -265,7 +265,7 @@ pub async fn one_of_many_concurrent_inserts_wins_for_all(index: Arc<dyn ChunkInd
         let (index, ids) = (index.clone(), ids.clone());
         async move {
             let entries: Vec<_> = ids.iter().map(|id| (*id, location(task, task as u32))).collect();
-            // Lookups run beside inserts, and see whole ones.
+            // Lookups run concurrently with inserts, and see each insert atomically.
             let session = session(task, 0);
             index.lookup(session, &ids).await.expect("the index answers");
             index.insert(session, &entries).await.expect("the index takes entries");
@@ -289,7 +289,7 @@ pub async fn one_of_many_concurrent_inserts_wins_for_all(index: Arc<dyn ChunkInd
     assert_eq!(lookup(&*index, &ids).await, settled);
 }
 
-/// See the name.
+/// Checks that an index without a pack list answers `New` to a session that knows one.
 pub async fn a_session_that_knows_a_list_is_answered_nothing_without_one(index: Arc<dyn ChunkIndex>) {
     insert(&*index, &[(id(1), location(1, 1))]).await;
     let later = session(2, 7);
@@ -303,7 +303,7 @@ pub async fn a_session_that_knows_a_list_is_answered_nothing_without_one(index: 
     assert_eq!(lookup(&*index, &[id(1)]).await, [Answer::Known(location(1, 2))]);
 }
 
-/// See the name.
+/// Checks that lookups and inserts of another cluster fail with `Foreign`.
 pub async fn a_session_of_another_cluster_is_refused(index: Arc<dyn ChunkIndex>) {
     insert(&*index, &[(id(1), location(1, 1))]).await;
     let stranger = IndexSession {
@@ -317,7 +317,7 @@ pub async fn a_session_of_another_cluster_is_refused(index: Arc<dyn ChunkIndex>)
     assert_eq!(locate(&*index, &[id(2)]).await, [None]);
 }
 
-/// See the name.
+/// Checks empty batches.
 pub async fn empty_questions_have_empty_answers(index: Arc<dyn ChunkIndex>) {
     assert_eq!(lookup(&*index, &[]).await, []);
     assert_eq!(locate(&*index, &[]).await, []);

@@ -1,29 +1,28 @@
 //! The index's entry for one id, and the rules for changing it.
 //!
-//! The rules are pure, and every implementation of the index is a map with these rules. A place is **good** if the index may answer with its pack
-//! ([`super::ByList`]). After any number of changes this is true:
-//! 1. A good place is replaced only when it is lost.
-//! 2. A lost place gives the answer [`Answer::New`] until another place is inserted. Inserting the same one again does not repair it, because that may be
-//!    a repeated message.
-//! 3. A place that is not good gives the answer [`Answer::New`], too, and the next insert replaces it. Readers still find it until then.
+//! The rules are pure, and every index implementation is a map with these rules.
+//! A location is **good** if the index may answer with its pack ([`super::ByList`]). These invariants hold:
+//! 1. A good location is replaced only when it is lost.
+//! 2. A lost location gives [`Answer::New`] until another one is inserted. Inserting the same one does not repair it, since that may be a retry.
+//! 3. A location that is not good gives [`Answer::New`], too, and the next insert replaces it. Readers still find it until then.
 //! 4. If nothing changes, nothing is written. A lookup never writes.
-//! 5. What a rebuild finds never removes anything that sessions did meanwhile.
+//! 5. A rebuild never undoes what sessions did meanwhile.
 
 use crate::ids::{ChunkId, Location, PackId, Writer};
 
 use super::Answer;
 
-/// What the index keeps of one id.
+/// The index entry of one id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Entry {
-    /// Where it lies.
+    /// Where the piece is stored.
     pub location: Location,
-    /// What it points at is damaged or gone.
+    /// The piece at this location is damaged or missing.
     pub is_lost: bool,
 }
 
 impl Entry {
-    /// One that can be relied on.
+    /// Creates an entry that is not lost.
     pub fn new(location: Location) -> Self {
         let is_lost = false;
         Self { location, is_lost }
@@ -42,14 +41,14 @@ pub fn answer(existing: Option<Entry>, is_good: impl Fn(PackId) -> bool) -> Answ
 pub fn decide_insert(existing: Option<Entry>, new: Location, is_good: impl Fn(PackId) -> bool) -> Entry {
     match existing {
         None => Entry::new(new),
-        // This may be a repeated message of the session that put the damaged pack, so it says nothing new about the damage.
+        // This may be a retry by the session that wrote the damaged pack, so it says nothing new about the damage.
         Some(entry) if entry.location == new => entry,
         Some(entry) if !entry.is_lost && is_good(entry.location.pack) => entry,
         Some(_) => Entry::new(new),
     }
 }
 
-/// The entry after its location was found lost; `None` when it lies elsewhere by now or is marked already.
+/// Marks the entry as lost. Returns `None` if it has another location by now, or is already marked.
 pub fn decide_lost(existing: Option<Entry>, location: Location) -> Option<Entry> {
     let entry = existing.filter(|entry| entry.location == location && !entry.is_lost)?;
     Some(Entry { is_lost: true, ..entry })
@@ -58,18 +57,17 @@ pub fn decide_lost(existing: Option<Entry>, location: Location) -> Option<Entry>
 /// One entry as a rebuild finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Found {
-    /// The id.
+    /// The piece's content id.
     pub id: ChunkId,
-    /// Where it lies.
+    /// Where the piece is stored.
     pub location: Location,
-    /// Whether a checkpoint says that what it points at is damaged or gone.
+    /// Whether a checkpoint says that the piece at this location is damaged or missing.
     pub is_lost: bool,
 }
 
-/// The entry after a rebuild found one, whatever sessions did before or meanwhile. Compare with `existing` to know whether to write.
+/// Merges an entry from a rebuild with what sessions did before or meanwhile. Compare with `existing` to know whether to write.
 ///
-/// A whole one is inserted. A lost one marks the entry at its own location, because a repeated insert of a damaged piece may have come first. It says
-/// nothing about other locations.
+/// An intact entry is inserted. A lost one marks only an entry at the same location, where a retried insert of the damaged piece may have come first.
 pub fn decide_fill(existing: Option<Entry>, found: &Found, is_good: impl Fn(PackId) -> bool) -> Entry {
     match existing {
         None => Entry {
@@ -81,7 +79,7 @@ pub fn decide_fill(existing: Option<Entry>, found: &Found, is_good: impl Fn(Pack
     }
 }
 
-/// Where a reader finds it: struck packs are still there.
+/// Returns the location for a reader. Condemned packs count, because they still exist.
 pub fn locate(existing: Option<Entry>) -> Option<Location> {
     existing.filter(|entry| !entry.is_lost).map(|entry| entry.location)
 }
@@ -103,16 +101,16 @@ pub struct Row {
     pub is_lost: bool,
 }
 
-/// Last byte of a row whose entry is lost; of others it is 0.
+/// Last byte of the row of a lost entry. Other rows end with 0.
 const LOST: u8 = 2;
 
 impl Row {
     /// Bytes of a row.
     pub const LENGTH: usize = 21;
-    /// Bytes of a row of index version 2. Before the last byte it has a number of 8 bytes that means nothing any more.
+    /// Bytes of a row of index version 2, which has an obsolete 8-byte number before the last byte.
     const LENGTH_2: usize = 29;
 
-    /// Takes an entry whose writer has this number.
+    /// Converts an entry, given its writer's number in the table.
     pub fn new(entry: &Entry, writer: u32) -> Self {
         let at = entry.location;
         Self {
@@ -138,7 +136,7 @@ impl Row {
         }
     }
 
-    /// Writes it.
+    /// Encodes the row.
     pub fn encode(&self) -> [u8; Self::LENGTH] {
         let mut bytes = [0; Self::LENGTH];
         let numbers = [self.writer, self.seq, self.frame_offset, self.frame_length, self.place];
@@ -149,7 +147,7 @@ impl Row {
         bytes
     }
 
-    /// Reads it; `None` for another length or an unknown last byte.
+    /// Decodes a row. Returns `None` for a wrong length or an unknown last byte.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if ![Self::LENGTH, Self::LENGTH_2].contains(&bytes.len()) {
             return None;
@@ -301,7 +299,7 @@ mod tests {
     }
 
     proptest! {
-        /// One id as a person would tell its story: which place counts, whether it is lost, and which packs are struck.
+        /// The reference model for one id: the current location, whether it is lost, and which packs are condemned.
         #[test]
         fn any_history_agrees_with_the_story(steps in proptest::collection::vec(step(), 0..40)) {
             let (mut counts, mut lost, mut struck) = (None, false, [false; 4]);

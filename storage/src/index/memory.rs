@@ -1,4 +1,4 @@
-//! The index in memory: for tests, for small vaults read once, and to compare others with.
+//! The in-memory index: for tests, for small vaults that are read once, and as the reference for other implementations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,9 +9,7 @@ use super::entry::{self, Entry};
 use super::{Answer, ByList, ChunkIndex, GoesBy, IndexError, IndexSession, is_preferred, may_answer};
 use crate::ids::{ChunkId, ClusterId, Location, PackId};
 
-/// A [`ChunkIndex`] that forgets everything when dropped. About 120 bytes an entry.
-///
-/// It belongs to the cluster whose session asks first.
+/// A volatile [`ChunkIndex`] with about 120 bytes per entry. It belongs to the cluster of the first session that uses it.
 #[derive(Debug, Default)]
 pub struct MemoryIndex {
     inner: Mutex<Inner>,
@@ -43,12 +41,12 @@ impl Inner {
 }
 
 impl MemoryIndex {
-    /// Makes an empty one.
+    /// Creates an empty index.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Goes by another list of packs from now on.
+    /// Sets the pack list that the index uses from now on.
     pub fn go_by(&self, list: Option<Arc<ByList>>) {
         self.goes_by.set(list);
     }
@@ -131,7 +129,7 @@ mod tests {
 
     conformance::suite!(async || ((), MemoryIndex::new()));
 
-    /// A list of the cluster of all checks, whose packs are of session 1.
+    /// A pack list of the conformance checks' cluster, with packs of session 1.
     fn by(number: u64, standings: &[(u32, Standing)]) -> Arc<ByList> {
         let mut list = List::new(ListId {
             cluster: ClusterId(0xc1),

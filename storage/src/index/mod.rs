@@ -1,10 +1,10 @@
 //! The chunk index: which chunks and recipe nodes a vault has, and where.
 //!
-//! It only remembers what the stores contain. Losing it costs a rebuild or duplicates. Workers that share an index by
-//! slots use the same interface, so it has sessions.
+//! It is only a cache of what the stores contain. Losing it costs a rebuild or duplicates.
+//! Workers that share an index by slots use the same interface, so it has sessions.
 //!
-//! A cycle that frees space puts a list of packs ([`ByList`]). An index answers only with packs that the list calls good. So nobody removes entries of
-//! packs that go, and no cycle writes to an index.
+//! Garbage collection writes a pack list ([`ByList`]). An index answers only with packs that the list calls good.
+//! So entries of deleted packs need no removal, and garbage collection never writes to an index.
 //!
 //! Read the interface below, then the rules (`entry`), then the maps (`memory`, `rocks`). `segment` and `checkpoint`
 //! are objects in the store from which `rebuild` makes an index. `slot` divides ids among workers.
@@ -35,38 +35,38 @@ use tresor_vocabulary::rule::{Rule, holds};
 use crate::ids::{ChunkId, ClusterId, Location, PackId};
 use crate::sweep::List;
 
-/// On whose behalf an index is asked.
+/// The session on whose behalf an index is queried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IndexSession {
     /// Sessions are compared only within one cluster id.
     pub cluster: ClusterId,
-    /// The session.
+    /// The session's id within its cluster.
     pub session: SessionId,
-    /// The number of the newest list of packs when the session was opened. 0: there was none.
+    /// The number of the newest pack list when the session was opened, or 0 if there was none.
     pub start_epoch: u64,
 }
 
-/// The list of packs that an index goes by.
+/// The pack list that an index uses.
 #[derive(Debug, Clone)]
 pub struct ByList {
-    /// Its number in the log, which only grows: the entry that reported the list, or took it over.
+    /// The index of the log entry that reported or adopted the list. It only grows.
     pub number: u64,
-    /// What it says.
+    /// The states of the packs.
     pub list: Arc<List>,
 }
 
 impl ByList {
     /// Whether an index may answer a session with a pack.
     ///
-    /// ◆ The list is no older than the newest one when the session opened, and calls the pack good. Otherwise a session could come to need a pack that was
-    /// struck before it opened, and for which no cycle waits.
+    /// ◆ The list must call the pack good, and be no older than the newest list when the session opened.
+    /// Otherwise the session could rely on a pack that was condemned before it opened, and garbage collection would not wait for it.
     pub fn answers(&self, session: &IndexSession, pack: PackId) -> bool {
         let is_new_enough = self.number >= session.start_epoch || !holds(Rule::Newer);
         is_new_enough && (self.list.is_good(pack) || !holds(Rule::Good))
     }
 }
 
-/// What an index goes by now. Without a list every pack is good, as long as no session has heard of one.
+/// An index's current pack list. Without a list every pack is good, but only for sessions that know of no list.
 #[derive(Debug, Default)]
 struct GoesBy(RwLock<Option<Arc<ByList>>>);
 
@@ -80,7 +80,7 @@ impl GoesBy {
     }
 }
 
-/// Whether an index that goes by this may answer a session with a pack.
+/// Whether an index with this pack list may answer a session with a pack.
 fn may_answer(by: Option<&ByList>, session: &IndexSession, pack: PackId) -> bool {
     match by {
         Some(by) => by.answers(session, pack),
@@ -88,35 +88,35 @@ fn may_answer(by: Option<&ByList>, session: &IndexSession, pack: PackId) -> bool
     }
 }
 
-/// Whether a rebuild prefers a pack to others: those that are struck or gone are no use to writers.
+/// Whether a rebuild prefers this pack. Condemned and gone packs are useless to writers.
 fn is_preferred(by: Option<&ByList>, pack: PackId) -> bool {
     by.is_none_or(|by| by.list.is_good(pack))
 }
 
-/// What an index says of one id.
+/// The result of looking up one id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// Nobody has it (or what there is must not be relied on): store it.
+    /// The vault has no reliable copy: store the piece.
     New,
-    /// Another open session is storing it now: defer it, then ask again.
+    /// Another open session is storing the piece now: defer it, then ask again.
     Reserved,
-    /// It is stored there.
+    /// The piece is stored at this location.
     Known(Location),
 }
 
 /// Why the index did not answer.
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
-    /// Its database: what was being done, and what helps (`Retry`, `Full` or `Denied`).
+    /// A database error: the operation, and the error's kind (`Retry`, `Full` or `Denied`).
     #[error("index database: {0}")]
     Database(&'static str, Kind, #[source] Box<dyn std::error::Error + Send + Sync>),
     /// The index belongs to another vault or claim, or is newer than the vault: rebuild it.
     #[error("the index does not fit the vault's present state: {0}")]
     Stale(String),
-    /// Another process has it open.
+    /// Another process has the index open.
     #[error("another process uses the index")]
     Locked,
-    /// A session of another cluster than the index's: its numbers and epochs mean nothing here.
+    /// The session belongs to another cluster than the index, so its numbers and epochs mean nothing here.
     #[error("the index belongs to cluster {0}, not to {1}")]
     Foreign(ClusterId, ClusterId),
     /// A row that cannot be read.
@@ -125,7 +125,7 @@ pub enum IndexError {
 }
 
 impl IndexError {
-    /// Its database said `source` while it did `what`.
+    /// Wraps a database error from the operation `what`.
     pub fn database(
         what: &'static str,
         kind: Kind,
@@ -134,12 +134,12 @@ impl IndexError {
         Self::Database(what, kind, source.into())
     }
 
-    /// The runtime is going.
+    /// The operation was cancelled, because the runtime is shutting down.
     pub(crate) fn given_up(what: &'static str) -> Self {
         Self::database(what, Kind::Retry, "it was given up")
     }
 
-    /// What helps.
+    /// Classifies the error by its remedy.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Database(_, kind, ..) => *kind,
@@ -152,32 +152,23 @@ impl IndexError {
 /// The chunk index of one vault.
 #[async_trait]
 pub trait ChunkIndex: Send + Sync + 'static {
-    /// Answers for each id, in order. Accepts any number of ids.
+    /// Answers for each id, in order. Accepts any number of ids. Callers that write treat an error as [`Answer::New`].
     ///
-    /// ◆ It answers `Known` only with packs that are good by a list which is no older than the session's ([`ByList::answers`]).
-    ///
-    /// # Errors
-    /// When the index cannot be asked. Callers that write take that as [`Answer::New`].
+    /// ◆ It answers `Known` only with packs that are good in a pack list no older than the session's ([`ByList::answers`]).
     async fn lookup(&self, session: IndexSession, ids: &[ChunkId]) -> Result<Vec<Answer>, IndexError>;
 
-    /// Records where pieces lie, after their pack is durably put; durable when this returns.
+    /// Records the locations of pieces whose pack is already durable. The entries are durable when this returns.
     ///
-    /// The first good location wins. Over one that is lost, or in a struck pack, the new one wins.
-    ///
-    /// # Errors
-    /// When the index cannot take them; the caller says so at its commit.
+    /// The first good location wins. A new location replaces one that is lost or in a condemned pack. The caller reports a failure at its commit.
     async fn insert(&self, session: IndexSession, entries: &[(ChunkId, Location)]) -> Result<(), IndexError>;
 
     /// Flags entries as lost where they still are at that location: lookups answer `New` until another location is inserted.
     async fn mark_lost(&self, entries: &[(ChunkId, Location)]) -> Result<(), IndexError>;
 
-    /// Finds ids whose hints are outdated or damaged, also in struck packs. Leaves out lost entries.
+    /// Finds ids whose hints are outdated or damaged, also in condemned packs. Leaves out lost entries.
     ///
-    /// ◆ Restores take what is not found here for damaged, and cycles delete it some day, though it may be the only good copy. So an index that does not know whether
-    /// there is one must not say that there is none.
-    ///
-    /// # Errors
-    /// Also when a part of the index is away or not complete.
+    /// ◆ Restores treat an id that is not found as damaged, and garbage collection may delete its only good copy.
+    /// So an index that is partly offline or incomplete must fail, and must not return `None`.
     async fn locate(&self, ids: &[ChunkId]) -> Result<Vec<Option<Location>>, IndexError>;
 
     /// Notes damage at a frame (or, without an offset, a whole pack), so that no later backup inherits hints into it.

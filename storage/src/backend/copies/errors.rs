@@ -1,4 +1,4 @@
-//! What the errors of several stores mean. Pure.
+//! Combines the errors of several stores. Pure.
 
 use tresor_vocabulary::failure::Kind;
 
@@ -16,7 +16,7 @@ pub(super) fn of_backend(operation: &'static str, name: &str, error: Error) -> B
     }
 }
 
-/// Why no store did what it should.
+/// The error for an operation that too few stores completed.
 pub(super) fn of_all(operation: &'static str, name: &str, why: Option<Error>) -> BackendError {
     match why {
         Some(why) => of_backend(operation, name, why),
@@ -24,7 +24,7 @@ pub(super) fn of_all(operation: &'static str, name: &str, why: Option<Error>) ->
     }
 }
 
-/// Whether a store did not say anything about the object.
+/// Whether an error leaves unknown if the store has the object.
 pub(super) fn is_silence(error: &Error) -> bool {
     match error {
         Error::Backend(error) => !matches!(error.kind(), Kind::Missing | Kind::Corrupt),
@@ -33,11 +33,11 @@ pub(super) fn is_silence(error: &Error) -> bool {
     }
 }
 
-/// What the errors of all stores mean together.
+/// Combines the errors of all stores into one.
 ///
-/// ◆ An object is missing only if every store says so. Otherwise a restore would report data as lost that a store has which is away.
+/// ◆ An object is missing only if every store says so. Otherwise a restore would report data as lost that an offline store has.
 pub(super) fn together(name: &str, errors: Vec<Error>) -> Error {
-    // Damage says more than that another store has nothing. A store that says nothing may have it whole. Other errors, as that of a wrong key, come from all stores.
+    // Corrupt outranks missing. An unreachable store may have an intact copy. Other errors, such as a wrong key, apply to all stores.
     let weight = |error: &Error| match () {
         () if error.is_missing() => 0,
         () if error.is_lost() => 1,

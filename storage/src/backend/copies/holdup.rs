@@ -1,30 +1,30 @@
-//! Measures for how long each store has held an attempt up. Pure.
+//! Measures how long each store has delayed an attempt. Pure.
 //!
-//! A store holds it up while somebody waits for a question that other stores have answered, and no question is on its way to the quickest store. So a store that is
-//! a little slower than the others stays, however much is written. One that hangs goes when [`PATIENCE`] is used up.
+//! A store delays it while a caller waits for a request that other stores have answered, and the fastest store has no request in flight.
+//! So a slightly slower store stays, however much is written. A hung store is dropped once it has used up [`PATIENCE`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a store may hold an attempt up, in all.
+/// Total delay that one store may cause in an attempt.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Holdup {
-    /// Callers that can do nothing else meanwhile.
+    /// Blocked callers.
     waiting: u32,
-    /// Questions that no store has answered yet.
+    /// Requests that no store has answered yet.
     open: u32,
     late: BTreeMap<u16, Late>,
 }
 
-/// A store that has not answered what others have.
+/// A store with pending requests that other stores have answered.
 #[derive(Debug, Default)]
 struct Late {
     questions: u32,
-    /// Since when it holds the attempt up.
+    /// Start of the current delay.
     since: Option<Instant>,
     spent: Duration,
 }
@@ -41,27 +41,26 @@ impl Holdup {
         }
     }
 
-    /// A store has held the attempt up already, for so long.
+    /// Adds an earlier delay to a store's total.
     pub(super) fn add(&mut self, store: u16, spent: Duration) {
         self.late.entry(store).or_default().spent += spent;
     }
 
-    /// Somebody waits from now on.
     pub(super) fn begin_to_wait(&mut self, now: Instant) {
         self.change(now, |all| all.waiting += 1);
     }
 
-    /// Somebody goes on.
+    /// A caller stops waiting.
     pub(super) fn go_on(&mut self, now: Instant) {
         self.change(now, |all| all.waiting -= 1);
     }
 
-    /// Stores are asked something.
+    /// A request goes out to the stores.
     pub(super) fn ask(&mut self, now: Instant) {
         self.change(now, |all| all.open += 1);
     }
 
-    /// The first store has answered, or nobody wants to know any more. `late` are the others that are still asked.
+    /// The first store has answered, or the request was cancelled. `late` are the stores that are still pending.
     pub(super) fn answer(&mut self, now: Instant, late: impl IntoIterator<Item = u16>) {
         self.change(now, |all| {
             all.open -= 1;
@@ -71,7 +70,7 @@ impl Holdup {
         });
     }
 
-    /// A late store has answered, or is not asked any more.
+    /// A late store has answered, or its request was cancelled.
     pub(super) fn settle(&mut self, now: Instant, store: u16) {
         self.change(now, |all| {
             if let Some(late) = all.late.get_mut(&store) {
@@ -80,7 +79,7 @@ impl Holdup {
         });
     }
 
-    /// What is left of the patience with a store.
+    /// The store's remaining delay budget.
     pub(super) fn left(&self, now: Instant, store: u16) -> Duration {
         let spent = self.late.get(&store).map_or(Duration::ZERO, |late| {
             late.spent + late.since.map_or(Duration::ZERO, |since| now - since)
@@ -104,10 +103,10 @@ mod tests {
         assert_eq!(spent(&holdup, 3), 0, "nobody waits");
         holdup.begin_to_wait(at(3));
         assert_eq!(spent(&holdup, 5), 2);
-        // Something else goes to the quickest store.
+        // Another request goes to the fastest store.
         holdup.ask(at(5));
         assert_eq!(spent(&holdup, 9), 2);
-        // Two late answers at the same time hold it up once.
+        // The delays of two concurrent late requests count once.
         holdup.answer(at(9), [2]);
         assert_eq!(spent(&holdup, 10), 3);
         holdup.settle(at(10), 2);

@@ -1,13 +1,14 @@
 //! Several stores of a vault as one [`Backend`].
 //!
-//! Each attempt has its own [`Copies`], which remembers what was put where. Packs and index segments go into all stores to which backups write, from the same buffers.
-//! A store that fails, or that holds the attempt up for too long (`holdup`), gets nothing more. A copy job brings it later what it lacks.
+//! Each attempt has its own [`Copies`], which records what was written where.
+//! Packs and index segments go to all synchronous stores, from the same buffers.
+//! A store that fails, or delays the attempt too long (`holdup`), is dropped from the attempt. A copy job resyncs it later.
 //!
-//! Everything else is put into the **main store** alone. Whoever wants manifests and catalogues elsewhere puts them there store by store ([`Copies::each`]).
+//! All other objects go to the **main store** only. Callers replicate manifests and catalogues store by store ([`Copies::each`]).
 //!
-//! Readers ask the nearest store first, and the next one if that has no answer or a damaged one. ◆ An object is missing only if every store has said so.
+//! Reads try the nearest store first, then the next if it fails or returns corrupt data. ◆ An object is missing only if every store says so.
 //!
-//! The **anchor** is the store in which the point of the attempt will surely be whole. Answers of an index count only for packs that it has ([`Copies::rely_on`]).
+//! The **anchor** is the store where the attempt's point is sure to be complete. Index hits count only for its packs ([`Copies::rely_on`]).
 
 mod errors;
 mod holdup;
@@ -42,19 +43,19 @@ use crate::vault::names;
 
 pub use placed::{Harm, KnownPacks, PackRun, PartPut, Placed};
 
-/// How long readers wait for a store before they ask the next one, too. For each MiB it is a second more.
+/// Delay before a read is hedged to the next store. Each MiB adds one second.
 const BESIDE: Duration = Duration::from_secs(2);
-/// For how long a store that did not answer is asked last.
+/// How long reads try a store last after it failed to answer.
 const LAST_FOR: Duration = Duration::from_secs(30);
-/// Packs of which a store is asked at the same time whether it has them.
+/// Concurrent existence checks for packs, per store.
 const ASKED_AT_ONCE: usize = 16;
 
-/// One of the stores.
+/// One store of the vault.
 #[derive(Clone)]
 pub struct Member {
     /// Its number in the vault.
     pub number: u16,
-    /// The store. One that cannot be opened here is a backend that answers [`BackendError::Unavailable`].
+    /// A store that cannot be opened here has a backend that returns [`BackendError::Unavailable`].
     pub backend: Arc<dyn Backend>,
     /// Whether the attempt writes to it.
     pub writes: bool,
@@ -65,9 +66,9 @@ pub struct Copies {
     members: Vec<Member>,
     main: u16,
     known: Arc<KnownPacks>,
-    /// In how many stores all of it has to be.
+    /// The write quorum.
     least: usize,
-    /// Cancelled for a store that gets nothing more. This also drops what is on its way there, so its buffers are free.
+    /// Cancelled when a store is dropped from the attempt. This also aborts its requests in flight, which frees their buffers.
     left: BTreeMap<u16, CancellationToken>,
     state: Mutex<State>,
 }
@@ -76,27 +77,24 @@ struct State {
     anchor: u16,
     /// Stores that lack something on which the attempt relies.
     lacking: BTreeSet<u16>,
-    /// Packs and index segments by who put them.
+    /// Counts of packs and index segments, by writer.
     parts: BTreeMap<Writer, (u32, u32)>,
     relies: PackSet,
     /// Packs that some of the stores lacked when they were asked.
     scattered: BTreeSet<PackId>,
     harms: BTreeSet<Harm>,
     holdup: Holdup,
-    /// When a store last did not answer a reader.
+    /// When each store last failed to answer a read.
     silent: BTreeMap<u16, Instant>,
-    /// Stores that are in the newest listing.
+    /// Stores that answered the latest listing.
     listed: Vec<u16>,
 }
 
 impl Copies {
-    /// How long a store may hold an attempt up, in all.
+    /// Total delay that one store may cause in an attempt.
     pub const PATIENCE: Duration = PATIENCE;
 
-    /// `members` stand in the order in which readers ask them. `main` and `anchor` are numbers of them.
-    ///
-    /// # Panics
-    /// Without members.
+    /// `members` are in read order. `main` and `anchor` are store numbers. Panics if `members` is empty.
     pub fn new(members: Vec<Member>, main: u16, anchor: u16, known: Arc<KnownPacks>) -> Self {
         assert!(!members.is_empty(), "a vault has a store");
         let left = members.iter().map(|member| (member.number, CancellationToken::new()));
@@ -120,7 +118,7 @@ impl Copies {
         }
     }
 
-    /// Says in how many stores all that the attempt puts has to be to count. It waits for so many, however slow they are, and fails if fewer are left.
+    /// Sets the write quorum. The attempt waits for that many stores, however slow they are, and fails if fewer remain.
     #[must_use]
     pub fn needing(self, least: usize) -> Self {
         Self {
@@ -129,13 +127,13 @@ impl Copies {
         }
     }
 
-    /// Whether all that the attempt puts can count if it is in so many stores.
+    /// Whether that many stores meet the write quorum.
     pub fn are_enough(&self, stores: usize) -> bool {
         stores >= self.least
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nobody who holds it panics.
+        // No holder of the lock panics.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -144,7 +142,7 @@ impl Copies {
         self.members.iter().find(|member| member.number == number)
     }
 
-    /// All stores, in the order in which readers ask them.
+    /// All stores, in read order.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
@@ -164,18 +162,18 @@ impl Copies {
         self.members.iter().filter(writes)
     }
 
-    /// Whether the attempt cannot do without a store that is late, because it has to be in several.
+    /// Whether dropping this store would break the write quorum.
     fn is_needed(&self, number: u16) -> bool {
         let is_written = self.writing().any(|member| member.number == number);
         self.least > 1 && is_written && self.writing().count() <= self.least
     }
 
-    /// Notes that the attempt has waited for a store alone, before these were made.
+    /// Records a delay that a store caused before this value was created.
     pub fn was_held_up(&self, store: u16, spent: Duration) {
         self.state().holdup.add(store, spent);
     }
 
-    /// The attempt writes nothing more to this store.
+    /// Drops a store from the attempt, which writes nothing more to it.
     pub fn leave(&self, store: u16, why: &Error) {
         self.dismiss(store, &chain(why));
     }
@@ -191,7 +189,7 @@ impl Copies {
         }
     }
 
-    /// Asks all stores to which the attempt still writes, at the same time. One that fails, or that is late for too long, leaves.
+    /// Runs a request concurrently on all stores to which the attempt still writes. Drops stores that fail or are too slow.
     pub async fn each<T, R>(&self, ask: impl Fn(Member) -> R) -> Vec<(u16, T)>
     where
         R: Future<Output = Result<T>> + Send,
@@ -200,7 +198,7 @@ impl Copies {
         self.each_or_why(ask).await.0
     }
 
-    /// As [`Self::each`], and why the last store left that did.
+    /// Like [`Self::each`], but also returns the error of the last store that failed.
     async fn each_or_why<T, R>(&self, ask: impl Fn(Member) -> R) -> (Vec<(u16, T)>, Option<Error>)
     where
         R: Future<Output = Result<T>> + Send,
@@ -218,7 +216,7 @@ impl Copies {
         (answers, why)
     }
 
-    /// Asks stores the same at the same time. When one has answered, the others have what is left of the patience with them. Those that have left say nothing.
+    /// Runs a request on the stores concurrently. After the first success, the others get their remaining delay budget. Dropped stores yield nothing.
     async fn gather<T, R>(&self, members: Vec<Member>, ask: impl Fn(Member) -> R) -> Vec<(u16, Result<T>)>
     where
         R: Future<Output = Result<T>> + Send,
@@ -248,20 +246,18 @@ impl Copies {
         }
     }
 
-    /// Says that an attempt can do nothing else until this is dropped, because it waits for what is on its way.
+    /// Marks the attempt as blocked on requests in flight, until the guard is dropped.
     pub(crate) fn wait(&self) -> Waits<'_> {
         self.state().holdup.begin_to_wait(Instant::now());
         Waits(self)
     }
 
-    /// ◆ Answers which of these packs the anchor has, so that the attempt may rely on them. Other stores that lack one of those lack the point, too.
+    /// ◆ Returns those of `packs` that the anchor has, so the attempt may rely on them. Other stores that lack one of those lack the point, too.
     ///
-    /// Without this, a point would count as whole in a store that never got a pack, because the session that put it ended too early.
-    ///
-    /// # Errors
-    /// When no store is left that has all on which the attempt relies.
+    /// Otherwise a point would count as complete in a store that never got a pack, because the pack's session ended too early.
+    /// Fails if no remaining store has everything that the attempt relies on.
     pub async fn rely_on(&self, packs: &BTreeSet<PackId>) -> Result<BTreeSet<PackId>, BackendError> {
-        // What the attempt put itself is in all stores that have not left.
+        // The attempt's own packs are in all remaining stores.
         let ours: BTreeSet<PackId> = {
             let state = self.state();
             let is_ours = |pack: &PackId| state.parts.contains_key(&pack.writer);
@@ -280,7 +276,7 @@ impl Copies {
         };
         let mut there = there.clone();
         if self.least > 1 {
-            // What only some of the stores have is stored again. Otherwise the point would be in too few of them.
+            // Store data again that only some stores have. Otherwise the point would miss the write quorum.
             answers.iter().for_each(|(_, theirs)| there = &there & theirs);
         }
         for (number, theirs) in &answers {
@@ -292,7 +288,7 @@ impl Copies {
         Ok(ours.union(&there).copied().collect())
     }
 
-    /// Answers which of these packs are in all stores to which the attempt still writes. The point can lead there, and is whole wherever it was.
+    /// Returns those of `packs` that all remaining writable stores have. Referring to them makes the point incomplete in no store.
     pub async fn everywhere(&self, packs: &BTreeSet<PackId>) -> BTreeSet<PackId> {
         let asked: BTreeSet<PackId> = packs.difference(&self.state().scattered).copied().collect();
         if asked.is_empty() {
@@ -305,9 +301,9 @@ impl Copies {
         there
     }
 
-    /// Notes which stores have a point from which the attempt inherits. ◆ The others lack something of the new point, too, so that is not whole there.
+    /// Records which stores have a point from which the attempt inherits. ◆ The new point is incomplete in the other stores.
     ///
-    /// Answers whether a store is left then. If not, the attempt has to do without that point, and nothing was noted.
+    /// Returns whether enough stores remain. If not, nothing is recorded, and the attempt must not inherit from that point.
     pub fn inherit(&self, there: &BTreeSet<u16>) -> bool {
         let mut state = self.state();
         let whole: Vec<u16> = self.whole(&state).collect();
@@ -319,7 +315,7 @@ impl Copies {
         is_left
     }
 
-    /// The packs of these that a store has.
+    /// Returns those of `packs` that a store has.
     async fn having(&self, member: Member, packs: &BTreeSet<PackId>) -> Result<BTreeSet<PackId>> {
         let mut there = self.known.of(member.number, packs);
         let backend = member.backend.as_ref();
@@ -341,10 +337,10 @@ impl Copies {
         Ok(there)
     }
 
-    /// The store in which the point will be whole. If the one of the beginning failed, it is another one that has everything.
+    /// Returns the store where the point will be complete. If the original anchor failed, picks another store that has everything.
     fn anchor(&self, state: &mut State) -> Option<u16> {
         let mut whole: Vec<u16> = self.whole(state).collect();
-        // The main store has more than the others.
+        // Prefer the main store, which has more objects than the others.
         whole.sort_by_key(|number| *number != self.main);
         if !whole.contains(&state.anchor) {
             state.anchor = *whole.first()?;
@@ -357,7 +353,7 @@ impl Copies {
         numbers.filter(|number| !state.lacking.contains(number))
     }
 
-    /// Adds what a helper put for the same session. The point is whole where both have everything.
+    /// Merges what a helper wrote for the same session. The point is complete in the stores where both parts are.
     pub fn join(&self, other: &Placed) {
         let mut state = self.state();
         let lacking = self.members.iter().map(|member| member.number);
@@ -375,7 +371,7 @@ impl Copies {
         other.relies.iter().for_each(|run| state.relies.add(*run));
     }
 
-    /// What the attempt has put by now, and where all of it is.
+    /// Returns what the attempt has written so far, and which stores have all of it.
     pub fn placed(&self) -> Placed {
         let state = self.state();
         let parts = state.parts.iter().map(|(writer, (packs, segments))| PartPut {
@@ -393,15 +389,13 @@ impl Copies {
         }
     }
 
-    /// Damage that readers met in one of the stores.
+    /// Corruption that reads found in individual stores.
     pub fn harms(&self) -> Vec<Harm> {
         self.state().harms.iter().copied().collect()
     }
 
-    /// Asks one store after another, the nearest first, until one has an answer. `bytes` is how much it has to send, and `name` what errors call it.
-    ///
-    /// # Errors
-    /// What all stores together say: `name` is missing only if each of them says so.
+    /// Tries the stores, nearest first, until one succeeds. `bytes` is the size of the response, and `name` labels errors.
+    /// The error combines those of all stores: `name` is missing only if each store says so.
     pub async fn nearest<T, R>(&self, name: &str, bytes: u64, ask: impl Fn(Member) -> R) -> Result<T>
     where
         R: Future<Output = Result<T>> + Send,
@@ -441,7 +435,7 @@ impl Copies {
         }
     }
 
-    /// All stores as readers ask them. Those that did not answer a moment ago come late, and those to which the attempt writes nothing more come last.
+    /// Returns all stores in read order. Recently unresponsive stores come late, and dropped stores come last.
     fn in_order(&self) -> Vec<Member> {
         let (state, now) = (self.state(), Instant::now());
         let mut members = self.members.clone();
@@ -459,7 +453,7 @@ impl Copies {
         self.state().silent.extend(silent);
     }
 
-    /// Reads something of a pack from the nearest store that has it undamaged, and notes which ones have not.
+    /// Reads from a pack in the nearest store with an intact copy, and records the corrupt copies.
     pub(crate) async fn sound<T, R>(
         &self,
         (pack, frame): (PackId, Option<u32>),
@@ -510,7 +504,7 @@ impl Copies {
         Ok(())
     }
 
-    /// The stores whose objects are in the newest listing. The others did not answer.
+    /// The stores that answered the latest listing.
     pub fn listed(&self) -> Vec<u16> {
         self.state().listed.clone()
     }
@@ -541,7 +535,7 @@ impl Copies {
     }
 }
 
-/// Somebody who waits for what is on its way to the stores.
+/// Guard of a caller that is blocked on requests in flight.
 pub(crate) struct Waits<'a>(&'a Copies);
 
 impl Drop for Waits<'_> {
@@ -550,7 +544,7 @@ impl Drop for Waits<'_> {
     }
 }
 
-/// An object that lies in all stores.
+/// An object that is replicated to all stores.
 #[derive(Debug, Clone, Copy)]
 enum Shared {
     Pack(PackId),
@@ -564,7 +558,7 @@ impl Shared {
     }
 }
 
-/// Finds a store that lost or shortened a pack that it acknowledged, before anything relies on it.
+/// Detects a store that lost or truncated an acknowledged pack, before anything relies on the pack.
 async fn read_back(backend: &dyn Backend, name: &str, buffers: &[Bytes]) -> Result<()> {
     let length: u64 = buffers.iter().map(|buffer| buffer.len() as u64).sum();
     let end = length.saturating_sub(TRAILER as u64);
@@ -579,7 +573,7 @@ async fn read_back(backend: &dyn Backend, name: &str, buffers: &[Bytes]) -> Resu
 impl Backend for Copies {
     async fn create(&self, name: &str, buffers: &[Bytes]) -> Result<(), BackendError> {
         match Shared::of(name) {
-            // Packs are put beside other work. Whoever waits for one says so.
+            // Packs upload in the background. A caller that blocks on one calls `wait` itself.
             Some(object @ Shared::Pack(_)) => self.put(name, buffers, object).await,
             Some(object) => {
                 let _waits = self.wait();
@@ -611,7 +605,7 @@ impl Backend for Copies {
         length.map_err(|error| of_backend("read", name, error))
     }
 
-    /// What the stores that answer have. This is for small folders: whoever lists packs asks the stores one by one.
+    /// Merges the listings of all stores that answer. Use it for small prefixes only: packs are listed store by store.
     fn list(&self, prefix: &str) -> BoxStream<'_, Result<Listed, BackendError>> {
         let prefix = prefix.to_owned();
         let listing = async move { self.list_all(&prefix).await };
@@ -619,7 +613,7 @@ impl Backend for Copies {
         listed.try_flatten().boxed()
     }
 
-    /// Deletes from all stores that answer. Packs and index segments go only store by store, because each store has its own time for that.
+    /// Deletes from all stores that answer. Refuses packs and index segments, because each store deletes those on its own schedule.
     async fn delete(&self, name: &str) -> Result<(), BackendError> {
         if Shared::of(name).is_some() {
             return Err(BackendError::refused(
@@ -634,7 +628,7 @@ impl Backend for Copies {
         for (_, deleted) in self.gather(self.members.clone(), deleting).await {
             match deleted.map_err(|error| of_backend("delete", name, error)) {
                 Ok(()) => is_deleted = true,
-                // A store that keeps it says more than one that does not answer.
+                // A refusal outranks an unreachable store.
                 Err(error @ (BackendError::Denied(..) | BackendError::Refused(..))) => return Err(error),
                 Err(error) => why = Some(error),
             }

@@ -1,4 +1,4 @@
-//! What an attempt puts into the stores of a vault, and on what it relies there.
+//! Records which objects an attempt wrote to the stores of a vault, and which packs it relies on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,46 +9,45 @@ use crate::sweep::Places;
 /// Where the objects of an attempt are.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Placed {
-    /// Stores that have all that it put, and all on which it relies.
+    /// Stores that have everything that the attempt wrote or relies on.
     pub whole_in: BTreeSet<u16>,
-    /// What it put.
+    /// The attempt's own objects, by writer.
     pub parts: Vec<PartPut>,
-    /// Packs of others to which new leaves and nodes may lead.
+    /// Packs of other writers to which new leaves and nodes may refer.
     pub relies: Vec<PackRun>,
 }
 
-/// What one writer put.
+/// The objects that one writer uploaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartPut {
-    /// Who.
+    /// The writer of these objects.
     pub writer: Writer,
-    /// Its packs have the numbers below this one.
+    /// The writer's packs are numbered `0..packs`.
     pub packs: u32,
-    /// So have its index segments.
+    /// The writer's index segments are numbered `0..segments`.
     pub segments: u32,
 }
 
-/// Packs of one writer with numbers that follow each other.
+/// Consecutive packs of one writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackRun {
-    /// The first.
+    /// The pack with the lowest number.
     pub first: PackId,
-    /// How many there are.
+    /// Number of packs in the run.
     pub count: u32,
 }
 
-/// Damage in the copy that one store has.
+/// Corruption in one store's copy of a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Harm {
     /// The store's number.
     pub store: u16,
     /// The damaged pack.
     pub pack: PackId,
-    /// The offset of the damaged frame; none: another part of the pack.
+    /// Offset of the damaged frame, or `None` if another part of the pack is damaged.
     pub frame: Option<u32>,
 }
 
-/// A set of packs.
 #[derive(Debug, Default)]
 pub(super) struct PackSet(BTreeMap<Writer, Places>);
 
@@ -79,17 +78,17 @@ impl PackSet {
     }
 }
 
-/// Which packs the stores of a vault have, as far as this process has asked or put them. So it asks for each pack once.
+/// Caches which packs each store has, from this process's checks and uploads, so that it checks each pack only once.
 #[derive(Debug, Default)]
 pub struct KnownPacks(Mutex<BTreeMap<u16, PackSet>>);
 
 impl KnownPacks {
     fn stores(&self) -> MutexGuard<'_, BTreeMap<u16, PackSet>> {
-        // A set is never half changed.
+        // A set is never left half updated, so poisoning is harmless.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets what is known of a store, because it may have lost something.
+    /// Clears the cache of a store that may have lost data.
     pub fn forget(&self, store: u16) {
         self.stores().remove(&store);
     }
@@ -100,7 +99,7 @@ impl KnownPacks {
         packs.into_iter().for_each(|pack| known.add_one(pack));
     }
 
-    /// Those of the packs that a store surely has.
+    /// Returns those of `packs` that a store is known to have.
     pub(super) fn of(&self, store: u16, packs: &BTreeSet<PackId>) -> BTreeSet<PackId> {
         let stores = self.stores();
         let known = stores.get(&store);

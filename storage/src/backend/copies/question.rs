@@ -1,4 +1,4 @@
-//! A question to several stores of a vault, and what becomes of those that answer late.
+//! Tracks one request to several stores, and drops the stores that answer too late.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,13 +8,12 @@ use tokio::time::Instant;
 use super::holdup::PATIENCE;
 use super::{Copies, Member};
 
-/// The shortest wait for a late store. So a wait that is nearly over does not become many.
+/// Minimum wait for a late store, so that a nearly spent budget does not cause many tiny waits.
 const WAIT_MIN: Duration = Duration::from_millis(10);
 
-/// Something that several stores are asked.
 pub(super) struct Question<'a> {
     copies: &'a Copies,
-    /// Who has not answered.
+    /// Stores that have not answered.
     waiting: BTreeSet<u16>,
     /// No store has answered yet.
     is_open: bool,
@@ -41,7 +40,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// How long to wait before looking again at who is late. None: nobody is, or no store has answered.
+    /// Time until the late stores are checked again. `None` if no store is late, or none has answered.
     pub(super) fn patience(&self) -> Option<Duration> {
         let late = self.waiting.iter().filter(|number| !self.copies.is_needed(**number));
         let (state, now) = (self.copies.state(), Instant::now());

@@ -1,10 +1,9 @@
-//! Translates errors of the system.
+//! Maps `errno` values to backend errors.
 
 use rustix::io::Errno;
 
 use crate::backend::{BackendError, Cause};
 
-/// What an error of the system means for an object.
 pub(super) fn map_errno(operation: &'static str, name: &str, errno: Errno) -> BackendError {
     let name = name.to_owned();
     let source: Cause = Box::new(std::io::Error::from(errno));
@@ -13,7 +12,7 @@ pub(super) fn map_errno(operation: &'static str, name: &str, errno: Errno) -> Ba
         Errno::EXIST => BackendError::Exists(name),
         Errno::ACCESS | Errno::PERM | Errno::ROFS => BackendError::Denied(operation, name, source),
         Errno::NOSPC | Errno::DQUOT => BackendError::Full(operation, name, source),
-        // A network file system lost its server, or the machine lacks something that will come back.
+        // A network file system lost its server, or the host is temporarily out of a resource.
         Errno::TIMEDOUT
         | Errno::AGAIN
         | Errno::INTR
@@ -31,7 +30,7 @@ pub(super) fn map_errno(operation: &'static str, name: &str, errno: Errno) -> Ba
         | Errno::HOSTUNREACH
         | Errno::NETDOWN
         | Errno::NETUNREACH => BackendError::unavailable(operation, name, source),
-        // This includes EIO: asking again does not make a bad sector readable.
+        // This includes EIO: a retry does not make a bad sector readable.
         _ => BackendError::refused(operation, name, source),
     }
 }

@@ -1,18 +1,18 @@
-//! Stores objects as files in one folder: `file://`.
+//! Stores objects as files in one directory: `file://`.
 //!
-//! A local disk needs no other machine, but after a power failure it forgets everything that was not synced. So:
+//! After a power failure, a disk loses everything that was not synced. So:
 //!
-//! 1. An object appears completely or not at all. It is written to a file without a name (`O_TMPFILE`), synced, and then linked to its name.
-//!    A killed process leaves nothing behind. If the file system has no such files, a staging folder replaces them (see [`Root::stage`]).
+//! 1. An object appears atomically. It is written to an unnamed file (`O_TMPFILE`), synced, and then linked to its name.
+//!    A killed process leaves nothing behind. Without `O_TMPFILE` support, a staging directory is used (see [`Root::stage`]).
 //! 2. Linking refuses a name that exists. The kernel guarantees that, also between processes and over NFS.
-//! 3. `create` returns after the file, its entry in its folder, and the entries of all folders above were synced. The
-//!    two folders next to the object are synced every time, and those above once in each process. Otherwise, if another
-//!    process made a folder and died before syncing it, the object could vanish with the folder.
+//! 3. `create` returns after the file, its directory entry, and the entries of all ancestor directories were synced.
+//!    The object's directory and its parent are synced every time, and higher ones once per process.
+//!    Otherwise, if another process made a directory and died before syncing it, the object could vanish with the directory.
 //! 4. Deletions are synced, too, because a revoked key slot must not come back.
-//! 5. The root folder stays open. So if a disk is unmounted or the folder is replaced, a running process never sees an empty vault.
+//! 5. The root directory stays open. So if a disk is unmounted or the directory is replaced, a running process never sees an empty vault.
 //!
-//! Everything runs on threads that may block (`threads`). If a caller goes away, its call still runs to its end. A limited put
-//! or read leaves its thread while it waits. If its caller goes away then, nothing is left. See `transfer`.
+//! All calls run on blocking threads (`threads`), and run to completion even if cancelled.
+//! A throttled put or read releases its thread while it waits. If it is cancelled then, it leaves nothing behind. See `transfer`.
 
 mod errors;
 mod opening;
@@ -45,10 +45,10 @@ use self::walk::LIST_BATCHES;
 use super::{Backend, BackendError, Listed, check_name, check_prefix, range_length};
 use crate::throttle::Pace;
 
-/// Folder of staged objects; `#` is in no object's name.
+/// Directory of staged objects. No object name contains `#`.
 const STAGING: &str = "#staging";
 
-/// A store in a folder.
+/// A store in a directory.
 #[derive(Debug, Clone)]
 pub struct FileBackend {
     root: Arc<Root>,
@@ -61,17 +61,15 @@ struct Root {
     fd: OwnedFd,
     path: PathBuf,
     threads: Threads,
-    /// Folders whose entries were synced by this process.
+    /// Directories whose entries this process has synced.
     synced: Mutex<HashSet<String>>,
-    /// The file system has files without a name that can be linked.
+    /// The file system supports `O_TMPFILE` and linking such files.
     unnamed: AtomicBool,
 }
 
 impl FileBackend {
-    /// Opens the folder; `create` makes it, and what is missing above it. Blocks for a minute at most.
-    ///
-    /// # Errors
-    /// The system's error; a folder that is not there is `NotFound`, and one that does not answer is `TimedOut`.
+    /// Opens the directory. With `create`, makes it and any missing parents. Blocks for a minute at most.
+    /// Fails with `NotFound` if the directory is missing, and with `TimedOut` if it does not respond.
     pub fn open(path: &Path, create: bool) -> std::io::Result<Self> {
         let root = opening::in_time(path, OPENING_MAX, move |path| Root::open(path, create))?;
         Ok(Self {
@@ -81,7 +79,7 @@ impl FileBackend {
         })
     }
 
-    /// Whether its path leads elsewhere now, or nowhere: the folder was moved, replaced or unmounted.
+    /// Whether the path no longer leads to the open directory, because it was moved, replaced or unmounted.
     pub(super) async fn is_displaced(&self) -> bool {
         let root = Arc::clone(&self.root);
         let identity = |stat: Stat| (stat.st_dev, stat.st_ino);
@@ -112,13 +110,13 @@ impl FileBackend {
 }
 
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
-// Do not block: a pipe among the files would wait for its other end.
+// Without `O_NONBLOCK`, opening a stray FIFO would wait for a writer.
 const FILE: OFlags = OFlags::RDONLY.union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 // The user's umask decides, as for any file. The contents are encrypted.
 const FILE_MODE: Mode = Mode::from_raw_mode(0o666);
 const FOLDER_MODE: Mode = Mode::from_raw_mode(0o777);
 
-/// Makes the root durably: every folder that gets a new entry is synced.
+/// Creates the root durably: syncs every directory that gets a new entry.
 fn make_root(path: &Path) -> std::io::Result<()> {
     let path = std::path::absolute(path)?;
     let existing = path
@@ -135,7 +133,7 @@ fn make_root(path: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Locks a file for us alone, unless somebody has it.
+/// Tries to lock a file exclusively, without blocking.
 fn lock(file: BorrowedFd<'_>) -> Result<(), Errno> {
     rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)
 }
@@ -163,7 +161,7 @@ impl Root {
     }
 
     fn error(&self, operation: &'static str, name: &str, errno: Errno) -> BackendError {
-        // If the folder itself is gone, nothing is "not found" in it.
+        // If the root itself was removed, do not report its objects as missing.
         if errno == Errno::NOENT && rustix::fs::fstat(&self.fd).is_ok_and(|stat| stat.st_nlink == 0) {
             return BackendError::refused(operation, name, "the store's folder was removed");
         }
@@ -174,7 +172,7 @@ impl Root {
         rustix::fs::fstat(&self.fd).is_ok_and(|stat| stat.st_nlink == 0)
     }
 
-    /// Removes what killed processes staged. Whatever goes wrong here costs space, nothing else.
+    /// Removes the staged files of killed processes. A failure here only wastes space.
     fn clear_staging(&self, lock: impl Fn(BorrowedFd<'_>) -> Result<(), Errno>) {
         let Ok(staging) = rustix::fs::openat(&self.fd, STAGING, FOLDER, Mode::empty()) else {
             return;
@@ -184,7 +182,7 @@ impl Root {
             .flatten()
             .filter(|entry| entry.file_type() != FileType::Directory)
         {
-            // Open it to write, because over NFS only such a file gets an exclusive lock (flock(2)). Another user's file may be readable only.
+            // Prefer write access, which an exclusive lock needs over NFS (flock(2)). Another user's file may be read-only.
             let opened = [OFlags::RDWR, OFlags::RDONLY].into_iter().find_map(|access| {
                 rustix::fs::openat(&staging, entry.file_name(), FILE.union(access), Mode::empty()).ok()
             });
@@ -195,7 +193,7 @@ impl Root {
         }
     }
 
-    /// Opens the folder of an object, made and durable; `None` is the root.
+    /// Opens an object's directory, and creates it durably if needed. `None` is the root.
     fn make_folder(&self, folder: Option<&str>) -> Result<Option<OwnedFd>, Errno> {
         let Some(folder) = folder else { return Ok(None) };
         let mut above: Option<OwnedFd> = None;
@@ -215,7 +213,7 @@ impl Root {
                 }
                 result => result?,
             };
-            // Others may have removed and made the object's own folder again, so never assume that its entry is synced.
+            // Another process may have removed and recreated the object's directory, so always sync its entry.
             if path.len() == folder.len() {
                 sync_folder(parent)?;
             } else if !self
@@ -251,7 +249,7 @@ impl Root {
         let parent = opened.as_ref().map_or(self.fd.as_fd(), AsFd::as_fd);
         rustix::fs::unlinkat(parent, leaf, AtFlags::empty())?;
         sync_folder(parent)?;
-        // Remove the empty folder, because each writer has its own. Keep the first level, whose entries count as synced.
+        // Remove the directory if empty, because each writer has its own. Keep the top level, whose entries are cached as synced.
         if let Some(folder) = folder.filter(|folder| folder.contains('/')) {
             let _ = rustix::fs::unlinkat(&self.fd, folder, AtFlags::REMOVEDIR);
         }
@@ -259,7 +257,7 @@ impl Root {
     }
 }
 
-/// Syncs a folder's entries. Some file systems, mostly network ones, refuse this call because they save entries by themselves. Then there is nothing to do.
+/// Syncs a directory. Some file systems, mostly network ones, reject this because they persist entries themselves; that is no error.
 fn sync_folder(folder: BorrowedFd<'_>) -> Result<(), Errno> {
     match rustix::fs::fsync(folder) {
         Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
@@ -270,7 +268,7 @@ fn sync_folder(folder: BorrowedFd<'_>) -> Result<(), Errno> {
 fn file_length(operation: &'static str, name: &str, stat: &Stat) -> Result<u64, BackendError> {
     match FileType::from_raw_mode(stat.st_mode) {
         FileType::RegularFile => Ok(u64::try_from(stat.st_size).unwrap_or_default()),
-        // A folder is not an object, as in a store without folders.
+        // A directory is not an object, as in an object store.
         FileType::Directory => Err(BackendError::NotFound(name.into())),
         _ => Err(BackendError::refused(operation, name, "not a regular file")),
     }
@@ -337,7 +335,7 @@ impl Backend for FileBackend {
                     };
                     return Some((futures::stream::iter(items), (batches, walk)));
                 }
-                // A failed walk must not look like a short listing.
+                // A failed walk must not look like a complete listing.
                 let error = walk?.await.err()?;
                 let error = BackendError::refused("list", "", error);
                 Some((futures::stream::iter(vec![Err(error)]), (batches, None)))

@@ -1,7 +1,7 @@
-//! Opens a store's folder, but waits for it only so long.
+//! Opens a store's directory with a timeout.
 //!
-//! If the server of a share is gone, the share may answer nobody for days, and no call to it can be taken back. So a thread of its own opens the folder, and its caller
-//! gives up after a minute. As long as that thread hangs, nobody else asks for this folder. Otherwise each try would leave another thread.
+//! Calls to a share whose server is down may hang for days, and cannot be cancelled. So a dedicated thread opens the directory.
+//! The caller gives up after a minute. While that thread hangs, further opens fail at once. Otherwise each retry would leak a thread.
 
 use std::collections::BTreeSet;
 use std::io::{Error, ErrorKind, Result};
@@ -10,10 +10,10 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a folder may take to open. A disk that sleeps needs some ten seconds, and so does a share that its first use mounts.
+/// Timeout for opening a directory. A disk's spin-up takes some ten seconds, and so does an automount.
 pub(super) const OPENING_MAX: Duration = Duration::from_secs(60);
 
-/// Folders that a thread still waits for, although its caller has given up.
+/// Directories on which a thread still hangs after its caller timed out.
 static SILENT: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 fn silent() -> MutexGuard<'static, BTreeSet<PathBuf>> {
@@ -27,10 +27,7 @@ fn no_answer() -> Error {
     )
 }
 
-/// Opens a folder with this call. Blocks for `max` at most.
-///
-/// # Errors
-/// Those of the call, and `TimedOut` if the folder does not answer.
+/// Runs `open` on a dedicated thread. Fails with `TimedOut` after `max`.
 pub(super) fn in_time<T: Send + 'static>(
     path: &Path,
     max: Duration,
@@ -43,7 +40,7 @@ pub(super) fn in_time<T: Send + 'static>(
     let folder = path.to_owned();
     let opening = move || {
         let opened = open(&folder);
-        // The answer comes under the lock. So the caller either gets it, or has noted the folder before this removes it.
+        // Send under the lock. So the caller either gets the result, or has recorded the directory before this removes it.
         let mut silent = silent();
         silent.remove(&folder);
         let _ = tell.send(opened);

@@ -1,4 +1,4 @@
-//! Writes an object into a file without a name or a staged file, syncs it, and gives it its name.
+//! Writes an object into an unnamed or staged file, syncs it, and gives it its name.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -14,24 +14,23 @@ use tresor_vocabulary::ids::{hex, random_bytes};
 
 use super::{BackendError, FILE_MODE, FOLDER, FOLDER_MODE, Root, STAGING, lock, split, sync_folder};
 
-/// Writes of at least this length go past the page cache. Each of them waits for the disk, so shorter ones would be slow.
+/// Minimum length of a direct write (`O_DIRECT`). Each one waits for the disk, so shorter ones would be slow.
 const DIRECT_MIN: usize = 1 << 20;
-/// Such writes begin and end at multiples of this, in the file as in memory. A disk with larger blocks refuses them.
+/// Alignment of direct writes, in the file and in memory. A disk with larger blocks rejects them.
 const BLOCK: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct Writing {
-    /// The object's folder; none: the root.
+    /// The object's directory; `None` is the root.
     folder: Option<OwnedFd>,
     file: File,
     staged: Option<Staged>,
-    /// An object of the same name gives way.
+    /// Whether to replace an existing object.
     overwrites: bool,
 }
 
-/// A file in the staging folder, locked as long as we have it open; removed when it is given up.
-///
-/// A staged file without a lock belongs to a killed process. The next process that opens the store removes it.
+/// A file in the staging directory, locked while open and removed on drop.
+/// An unlocked staged file belongs to a killed process. The next process that opens the store removes it.
 #[derive(Debug)]
 struct Staged {
     folder: OwnedFd,
@@ -40,7 +39,7 @@ struct Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // It was gone when it should get its name.
+        // Ignore errors: after a rename, the staged name no longer exists.
         let _ = rustix::fs::unlinkat(&self.folder, &self.name, AtFlags::empty());
     }
 }
@@ -53,9 +52,9 @@ impl Writing {
             .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
     }
 
-    /// Writes the first whole blocks of many bytes straight to the disk. Returns the count of written bytes, which is 0 if the file system refuses.
+    /// Writes the leading whole blocks of a large buffer with `O_DIRECT`. Returns the bytes written, or 0 if the file system refuses.
     ///
-    /// Nobody reads a pack soon, so it would only push the data of guests out of the cache. Filling the cache also takes up to a twelfth of a first backup's work.
+    /// Nobody reads a pack soon, so caching it would only evict guests' data. Filling the cache also costs up to a twelfth of a first backup's work.
     /// This write alone is not durable. The file is still synced before it gets its name.
     fn write_past_cache(&self, bytes: &[u8]) -> Result<usize, Errno> {
         let fits = bytes.len() >= DIRECT_MIN && bytes.as_ptr().addr().is_multiple_of(BLOCK);
@@ -71,8 +70,8 @@ impl Writing {
         }
     }
 
-    /// Whether the file got its name although the call failed. Over NFS a call whose answer was lost runs again, and
-    /// then fails because it has succeeded before (link(2) and rename(2), BUGS).
+    /// Checks whether the file got its name although the call failed.
+    /// NFS retransmits a call whose reply was lost, and the repeat fails because the first one succeeded (link(2) and rename(2), BUGS).
     fn has_name(&self, folder: BorrowedFd<'_>, leaf: &str, errno: Errno) -> Result<(), Errno> {
         let ours = rustix::fs::fstat(&self.file)?;
         match rustix::fs::statat(folder, leaf, AtFlags::SYMLINK_NOFOLLOW) {
@@ -86,15 +85,14 @@ impl Writing {
     }
 }
 
-/// What became of a put that was not done.
 pub(super) enum Failed {
-    /// From the start again: the folder vanished, or the file system has no files without a name.
+    /// Restart the put: the directory vanished, or the file system lacks `O_TMPFILE`.
     Again,
     Error(BackendError),
 }
 
 impl Root {
-    /// Makes room for an object of this name.
+    /// Opens the temporary file for a new object.
     pub(super) fn begin(&self, name: &str, overwrites: bool) -> Result<Writing, Failed> {
         let begun = self.try_begin(name, overwrites);
         begun.map_err(|errno| self.failed(name, errno))
@@ -108,7 +106,7 @@ impl Root {
         if !overwrites && rustix::fs::statat(at, leaf, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
             return Err(Errno::EXIST);
         }
-        // A link takes no name that exists, so what overwrites is staged and renamed.
+        // A link cannot replace an existing name, so an overwrite is staged and renamed.
         if !overwrites && self.unnamed.load(Relaxed) {
             let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
             match rustix::fs::openat(at, ".", flags, FILE_MODE) {
@@ -120,7 +118,7 @@ impl Root {
                         overwrites,
                     });
                 }
-                // This file system has no such files, so use staged ones from now on.
+                // The file system lacks `O_TMPFILE`, so use staged files from now on.
                 Err(errno) if is_unable(errno) => self.unnamed.store(false, Relaxed),
                 Err(errno) => return Err(errno),
             }
@@ -134,7 +132,7 @@ impl Root {
         })
     }
 
-    /// A file of a random name in the staging folder.
+    /// Creates a file with a random name in the staging directory.
     fn stage(&self) -> Result<(File, Staged), Errno> {
         match rustix::fs::mkdirat(&self.fd, STAGING, FOLDER_MODE) {
             Ok(()) | Err(Errno::EXIST) => {}
@@ -144,12 +142,12 @@ impl Root {
         let name = hex(&random_bytes::<16>());
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::openat(&folder, &name, flags, FILE_MODE)?);
-        // If there are no locks, nobody can tell that the file is ours, so nobody removes it.
+        // If the file system has no locks, the cleanup cannot lock the file either, so it never removes it.
         let _ = lock(file.as_fd());
         Ok((file, Staged { folder, name }))
     }
 
-    /// Writes a whole object's bytes to the disk and gives it its name, durably.
+    /// Syncs a completely written object and gives it its name, durably.
     pub(super) fn end(&self, name: &str, writing: &Writing) -> Result<(), Failed> {
         let (_, leaf) = split(name);
         match &writing.staged {
@@ -172,12 +170,12 @@ impl Root {
         let unnamed = format!("/proc/self/fd/{}", writing.file.as_raw_fd());
         let linked = rustix::fs::linkat(CWD, unnamed, folder, leaf, AtFlags::SYMLINK_FOLLOW);
         linked.or_else(|errno| writing.has_name(folder, leaf, errno))?;
-        // The link changed the file's own record, too. Most file systems write both with the folder, so this usually costs nothing.
+        // The link also changed the inode. Most file systems write it together with the directory, so this usually costs nothing.
         rustix::fs::fsync(&writing.file)?;
         sync_folder(folder)
     }
 
-    /// Moves a staged file to its name, which replaces another only if that was asked for.
+    /// Renames a staged file to the object's name. Replaces an existing object only for an overwrite.
     fn move_staged(&self, writing: &Writing, staged: &Staged, leaf: &str) -> Result<(), Errno> {
         sync(&writing.file)?;
         let folder = writing.folder(self);
@@ -186,14 +184,14 @@ impl Root {
             false => RenameFlags::NOREPLACE,
         };
         let moved = match rustix::fs::renameat_with(&staged.folder, &staged.name, folder, leaf, flags) {
-            // An older system knows only the call without flags.
+            // Older systems lack `renameat2`.
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) if writing.overwrites => {
                 rustix::fs::renameat(&staged.folder, &staged.name, folder, leaf)
             }
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {
-                // Now one complete object has two names. The staged name goes with its guard, or with the next clean-up.
+                // The complete object then has two names. Dropping `Staged`, or the next cleanup, removes the staged one.
                 let linked = rustix::fs::linkat(&staged.folder, &staged.name, folder, leaf, AtFlags::empty());
-                // We made this file. So "not permitted" means that the file system has no links, as with FUSE and FAT.
+                // We own this file, so EPERM means that the file system has no hard links, as with FUSE and FAT.
                 linked.map_err(|errno| if errno == Errno::PERM { Errno::OPNOTSUPP } else { errno })
             }
             moved => moved,
@@ -203,8 +201,7 @@ impl Root {
         sync_folder(folder)
     }
 
-    /// The meaning of a put's error. Between two of our steps, somebody may have deleted the folder's last object with
-    /// the folder, or our staged file.
+    /// Classifies a put's error. Between two steps, another process may have removed the emptied directory, or our staged file.
     pub(super) fn failed(&self, name: &str, errno: Errno) -> Failed {
         if errno == Errno::NOENT && !self.is_removed() {
             self.synced.lock().unwrap_or_else(PoisonError::into_inner).clear();
@@ -221,7 +218,7 @@ impl Root {
     }
 }
 
-/// Whether a file system says that it has no files without a name, or no links.
+/// Whether an error means that the file system lacks `O_TMPFILE` or hard links.
 fn is_unable(errno: Errno) -> bool {
     matches!(
         errno,
@@ -229,13 +226,13 @@ fn is_unable(errno: Errno) -> bool {
     )
 }
 
-/// Before it has a name: what can be found under a name is whole, also after a power cut.
+/// Syncs a file before it gets its name, so that every named object is complete, even after a power failure.
 fn sync(file: &File) -> Result<(), Errno> {
     file.sync_all()
         .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
 }
 
-/// How far the buffers of an object are written.
+/// The write position in an object's buffers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct At {
     pub(super) buffer: usize,
@@ -243,7 +240,7 @@ pub(super) struct At {
 }
 
 impl At {
-    /// The next bytes of the buffers, `max` at most; none at the end.
+    /// Returns the next bytes, at most `max`, and the position after them. `None` at the end.
     pub(super) fn next(self, buffers: &[Bytes], max: usize) -> Option<(&[u8], Self)> {
         let mut at = self;
         loop {

@@ -1,7 +1,7 @@
-//! Runs calls to a store's folder on threads that may block.
+//! Runs file system calls for a store on blocking threads.
 //!
-//! If the server of a share is gone, calls to the share may hang for days, and nobody can take them back. So they run on threads of their own, and there are only a few
-//! of these. On the threads for all blocking calls, one dead share would soon hold up every disk, every index and every other store.
+//! Calls to a share whose server is down may hang for days, and cannot be cancelled. So they run on a few dedicated threads.
+//! In the common blocking pool, one dead share would soon stall every disk, every index and every other store.
 
 use std::io::{Error, Result};
 use std::os::fd::BorrowedFd;
@@ -11,10 +11,10 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Calls to a share at the same time: enough to keep a fast network busy. No more threads than these hang if its server goes.
+/// Concurrent calls to a share: enough to keep a fast network busy. At most this many threads hang if its server goes down.
 pub(super) const CALLS_MAX: usize = 8;
 
-/// File systems that wait for another machine or another process, by their numbers in `statfs(2)`.
+/// Network and FUSE file systems, by their magic numbers in `statfs(2)`.
 const SHARES: [u32; 9] = [
     0x0000_6969, // NFS
     0x0000_517b, // SMB
@@ -27,18 +27,17 @@ const SHARES: [u32; 9] = [
     0x0bd0_0bd0, // Lustre
 ];
 
-/// Where calls to a folder run.
 #[derive(Debug)]
 pub(super) enum Threads {
-    /// With all other blocking calls: a disk of this machine answers, or fails.
+    /// Tokio's blocking pool, because a local disk either answers or fails.
     Common,
-    /// On threads of their own, as far as there are permits.
+    /// Dedicated threads, bounded by a semaphore.
     Own(Arc<Semaphore>),
 }
 
 impl Threads {
     pub(super) fn of(folder: BorrowedFd<'_>) -> Self {
-        // The numbers have 32 bits, whatever the type.
+        // Magic numbers have 32 bits, whatever the type of `f_type`.
         let kind = rustix::fs::fstatfs(folder).map(|found| found.f_type as u32);
         match kind.is_ok_and(|kind| SHARES.contains(&kind)) {
             true => Self::own(),
@@ -66,9 +65,8 @@ impl Threads {
         }
     }
 
-    /// Begins a listing. It waits for its caller now and then, and keeps no permit meanwhile, since the caller may have other calls to make.
-    ///
-    /// `look` is a short call to the same folder. If the share does not answer, `look` hangs, and keeps its permit. So listings leave no more threads than other calls.
+    /// Starts a listing. It holds no permit while it waits for its consumer, which may have other calls to make.
+    /// `look` is a short call to the same directory. On a dead share it hangs with the permit, so listings cannot leak more threads than other calls.
     pub(super) async fn begin_to_list<T: Send + 'static>(
         &self,
         look: impl FnOnce() + Send + 'static,
@@ -91,7 +89,7 @@ impl Threads {
         }
     }
 
-    /// Keeps something whose end is a call to the folder, too.
+    /// Wraps a value whose drop is a file system call, too.
     pub(super) fn keep<T: Send + 'static>(&self, what: T) -> Kept<T> {
         Kept {
             what: Some(what),
@@ -105,11 +103,11 @@ async fn permit(permits: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     permit.expect("the semaphore is never closed")
 }
 
-/// Begins a call at once, on a thread of its own.
+/// Starts a call immediately on a new thread.
 fn begin<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = Result<T>> + Send {
     let (tell, told) = oneshot::channel();
     let call = move || {
-        // Perhaps nobody wants to know any more.
+        // The caller may have been cancelled.
         let _ = tell.send(call());
     };
     let begun = std::thread::Builder::new().name(String::from("share")).spawn(call);
@@ -119,7 +117,7 @@ fn begin<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> impl F
     }
 }
 
-/// Something that a task keeps while no call runs, such as a file that is half written. If it is of a share, a thread drops it, because that may hang.
+/// A value held between calls, such as a half-written file. On a share, a separate thread drops it, because that may hang.
 pub(super) struct Kept<T: Send + 'static> {
     what: Option<T>,
     is_of_share: bool,
@@ -134,7 +132,7 @@ impl<T: Send + 'static> Kept<T> {
 impl<T: Send + 'static> Drop for Kept<T> {
     fn drop(&mut self) {
         if let Some(what) = self.what.take().filter(|_| self.is_of_share) {
-            // Without a thread, it is dropped here.
+            // If spawning fails, the value is dropped here.
             let _ = std::thread::Builder::new().spawn(move || drop(what));
         }
     }

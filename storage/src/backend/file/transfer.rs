@@ -1,7 +1,7 @@
-//! Moves bytes to and from files in slices, as fast as the job's limits allow.
+//! Reads and writes files in slices, within the job's bandwidth limits.
 //!
-//! Without a limit, a transfer runs on one thread to its end. If a slice has to wait, the transfer returns the thread.
-//! Otherwise some dozens of waiting puts would use up all threads for blocking calls, and no disk could be read.
+//! Without a limit, a transfer runs to completion on one thread. A throttled transfer releases the thread while it waits.
+//! Otherwise a few dozen waiting puts would exhaust the blocking pool, and no disk could be read.
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -19,22 +19,22 @@ use crate::bounds::{PACK_MAX, READ_REQUEST_MAX};
 use crate::buffers::{Aligned, Pool};
 use crate::throttle::{Direction, Pace};
 
-/// Reads from this length on use buffers again.
+/// Reads of at least this length use pooled buffers.
 const LARGE: usize = 1 << 20;
-/// The most that other reads ask for at once; only whole packs are longer.
+/// Maximum length of a ranged read. Only reads of whole packs are longer.
 const PART: usize = READ_REQUEST_MAX as usize;
-/// Buffers for parts that are kept while others are in use. The allocator keeps freed ones for a second, so fewer would take more memory.
+/// Idle part buffers to keep while others are in use. The allocator holds freed ones for a second, so fewer would take more memory.
 const IDLE_PARTS: usize = 12;
-/// Those that are kept while nobody reads.
+/// Idle part buffers to keep while none is in use.
 const RESTING_PARTS: usize = 3;
-/// Buffers for packs that are kept while others are read or written.
+/// Idle pack buffers to keep while others are in use.
 const IDLE_PACKS: usize = 4;
-/// Bytes of one write to a disk of this machine while no limit applies. They are enough to go past the page cache, and a new limit is seen soon.
+/// Bytes per unthrottled write to a local disk: enough for direct I/O, and few enough to notice a new limit soon.
 const WRITE_MAX: usize = 8 << 20;
-/// Tries of a put whose folder is removed under it again and again.
+/// Maximum tries of a put whose directory keeps being removed concurrently.
 const FOLDER_TRIES: usize = 16;
 
-/// Buffers for large reads. Other threads free them, so their memory would pile up in the allocator. And the system needs five times as long to fill new memory.
+/// Pools for large reads. Other threads free these buffers, so they would pile up in the allocator. Fresh memory is also five times slower to fill.
 #[derive(Debug)]
 pub(super) struct Buffers {
     parts: Arc<Pool<Aligned>>,
@@ -49,7 +49,7 @@ impl Buffers {
         })
     }
 
-    /// Where a read of this length takes its buffer; none: it is small.
+    /// Returns the pool for a read of this length, or `None` for a small read.
     fn of(&self, length: usize) -> Option<&Arc<Pool<Aligned>>> {
         match length {
             ..LARGE => None,
@@ -59,13 +59,13 @@ impl Buffers {
     }
 }
 
-/// Bytes of the object that passed the throttles, over all tries: what was taken once is not taken again.
+/// Bytes of the object already charged to the throttles, over all tries. A retry is not charged again.
 #[derive(Debug, Clone, Copy, Default)]
 struct Paid(usize);
 
 enum Put {
     Done,
-    /// So many bytes are to be waited for.
+    /// The put must wait until the throttles admit this many bytes.
     Wait(Box<Writing>, At, usize),
     Again,
 }
@@ -114,7 +114,7 @@ impl FileBackend {
         ))
     }
 
-    /// Reads what `open` says, a range of an open file.
+    /// Reads the file and range that `open` returns.
     pub(super) async fn fetch(
         &self,
         name: &str,
@@ -169,7 +169,7 @@ fn again(failed: Failed) -> Result<Put, BackendError> {
     }
 }
 
-/// Writes as much as may pass, and ends the put when that was all.
+/// Writes as much as the throttles allow, and finishes the put if everything is written.
 fn step(
     root: &Root,
     name: &str,
@@ -180,7 +180,7 @@ fn step(
 ) -> Result<Put, BackendError> {
     let slice = || match root.threads {
         Threads::Common if pace.is_open(Direction::Upload) => WRITE_MAX,
-        // A share needs its cache to keep the network busy.
+        // A share needs the page cache to keep the network busy.
         _ => pace.slice(Direction::Upload),
     };
     while let Some((bytes, next)) = at.next(buffers, slice()) {
@@ -203,28 +203,27 @@ fn step(
     }
 }
 
-/// A file that is being read.
 struct Fetching {
     file: File,
     range: Range<u64>,
     bytes: Aligned,
-    /// Bytes that passed the throttles.
+    /// Bytes already charged to the throttles.
     paid: usize,
 }
 
 impl Fetching {
     fn length(&self) -> usize {
-        // The caller checked that it is one.
+        // The caller validated the range.
         (self.range.end - self.range.start) as usize
     }
 
-    /// Bytes to wait for; none at the end.
+    /// Bytes to request from the throttles next. `None` at the end.
     fn waits_for(&self, pace: &Pace) -> Option<usize> {
         let left = self.length() - self.bytes.len();
         (left > 0).then(|| left.min(pace.slice(Direction::Download)))
     }
 
-    /// Reads as much as may pass: all at once while nothing is limited.
+    /// Reads as much as the throttles allow, which is everything if there is no limit.
     fn step(&mut self, name: &str, pace: &Pace) -> Result<(), BackendError> {
         let length = self.length();
         let left = length - self.bytes.len();
@@ -237,7 +236,7 @@ impl Fetching {
             let read = self.file.seek(SeekFrom::Start(offset));
             let read = read.and_then(|_| self.bytes.read_to_end((&self.file).take(slice)));
             match read {
-                // Somebody shortened the file while we read it, so bytes are missing.
+                // The file was truncated during the read.
                 Ok(0) => {
                     return Err(BackendError::Range(name.into(), self.range.end));
                 }

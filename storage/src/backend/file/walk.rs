@@ -1,4 +1,4 @@
-//! Lists a folder.
+//! Lists a directory recursively.
 
 use rustix::fs::{AtFlags, Dir, FileType, Mode};
 use rustix::io::Errno;
@@ -7,14 +7,14 @@ use tokio::sync::mpsc;
 use super::{FOLDER, Root};
 use crate::backend::{BackendError, Listed, is_name};
 
-/// How deep a listing goes. The format has four levels of folders, and a link to a folder above would have no end.
+/// Maximum depth of a listing. The format has four directory levels, and a symlink to an ancestor would loop forever.
 const DEPTH_MAX: usize = 16;
-/// Objects handed over at once, and how many such batches wait for the caller.
+/// Objects per batch, and batches queued for the caller.
 pub(super) const LIST_BATCH: usize = 512;
 pub(super) const LIST_BATCHES: usize = 2;
 
 impl Root {
-    /// Sends everything below `prefix`; stops when nobody listens any more.
+    /// Sends all objects below `prefix`. Stops when the receiver is dropped.
     pub(super) fn walk(&self, prefix: &str, out: &mpsc::Sender<Result<Vec<Listed>, BackendError>>) {
         let mut batch = Vec::with_capacity(LIST_BATCH);
         let mut folders = vec![prefix.to_owned()];
@@ -32,7 +32,7 @@ impl Root {
         let _ = out.blocking_send(Ok(batch));
     }
 
-    /// `false` when nobody listens any more.
+    /// Returns `false` if the receiver was dropped.
     fn walk_folder(
         &self,
         folder: &str,
@@ -44,13 +44,13 @@ impl Root {
         let path = if folder.is_empty() { "." } else { folder };
         let fd = match rustix::fs::openat(&self.fd, path, FOLDER, Mode::empty()) {
             Ok(fd) => fd,
-            // The folder never existed, or disappeared after its parent was read.
+            // The directory never existed, or disappeared after its parent was read.
             Err(Errno::NOENT) if !self.is_removed() => return Ok(true),
             Err(errno) => return Err(fail(errno)),
         };
         for entry in Dir::read_from(&fd).map_err(fail)? {
             let entry = entry.map_err(fail)?;
-            // Staged files and foreign names are not objects. Foreign folders may not even be readable.
+            // Staged files and foreign names are not objects. Foreign directories may not even be readable.
             let name = entry.file_name().to_str().ok();
             let Some(name) = name.filter(|name| is_name(&format!("{folder}{name}"))) else {
                 continue;

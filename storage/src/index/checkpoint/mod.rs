@@ -1,11 +1,11 @@
 //! Checkpoints of slots in the store. With them, a new owner of a slot need not read the footers of all packs.
 //!
-//! A checkpoint belongs to one *group* of slots. It consists of pieces of limited size, and each is encrypted and put once. The last one
-//! is piece 0, the head. Without it there is no checkpoint. A checkpoint has the entries of the slots in its name at one moment. It also
-//! has a list of packs, and is complete for these packs and slots. It may be old, or older than another one. Whoever uses it reads the
-//! packs that it lacks, and ignores entries of packs that are missing or dead. So a checkpoint is never wrong, only more or less useful.
+//! A checkpoint belongs to one *group* of slots. It consists of pieces of limited size, and each is encrypted and written once.
+//! Piece 0, the head, is written last, and commits the checkpoint. A checkpoint is a snapshot of the entries of the slots in its name.
+//! It also lists packs, and is complete for these packs and slots. It may be stale. A rebuild reads the packs that it lacks,
+//! and ignores entries of packs that are missing or being deleted. So a checkpoint is never wrong, only more or less useful.
 //!
-//! A checkpoint also says that an entry is *lost*. That only makes an index answer "new". An owner who forgot it would send backups to known damage.
+//! A checkpoint also records *lost* entries, for which an index answers "new". An owner that forgot them would refer backups to known damage.
 //!
 //! [`CheckpointId`] and names are in `ids` and `vault::names`. `piece` encodes and decodes, and `read` and `write` use it.
 
@@ -29,20 +29,19 @@ pub use read::CheckpointReader;
 #[cfg(feature = "rocks")]
 pub use write::{CheckpointWritten, write};
 
-/// How many of the newest checkpoints stay for every slot. One may be damaged, or an owner may still read it that began before the newest was put.
+/// Number of newest checkpoints to keep for each slot. One may be damaged, or an owner may still be reading the older one.
 pub const KEPT: usize = 2;
-/// By how many packs a group must grow since its last checkpoint before another one is worth writing. One index segment
-/// has as many footers.
+/// New packs since a group's last checkpoint that justify another one. One index segment holds as many footers.
 pub const GROWTH_MIN: u64 = crate::bounds::INDEX_SEGMENT_PACKS_MAX as u64;
 
-/// What lies in the folder of a group.
+/// The listing of a group's checkpoints.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Listed {
     /// Checkpoints that have a head, the newest first.
     pub whole: Vec<CheckpointId>,
-    /// Pieces that lie there, by checkpoint, also of those without a head: interrupted, or being written or deleted.
+    /// The listed pieces by checkpoint. It includes checkpoints without a head: interrupted, or being written or deleted.
     pub pieces: BTreeMap<CheckpointId, BTreeSet<u32>>,
-    /// Names that no piece has.
+    /// Names that are not valid piece names.
     pub strange: Vec<String>,
 }
 
@@ -91,9 +90,7 @@ fn of_cluster(ids: Vec<CheckpointId>, cluster: ClusterId) -> impl Iterator<Item 
     ids.into_iter().filter(move |id| id.writer.cluster == cluster)
 }
 
-/// Which checkpoint to read for which slots of a group: for each slot the newest that has it. Slots that none has are left out.
-///
-/// `newest_first` as [`newest`] lists them.
+/// Picks for each slot the newest checkpoint that has it, and omits slots without one. `newest_first` comes from [`newest`].
 pub fn plan_reads(newest_first: &[CheckpointId], slots: u64) -> Vec<(CheckpointId, u64)> {
     let mut left = slots;
     let mut plan = Vec::new();
@@ -107,9 +104,9 @@ pub fn plan_reads(newest_first: &[CheckpointId], slots: u64) -> Vec<(CheckpointI
     plan
 }
 
-/// Checkpoints that may go: for each of their slots there are [`KEPT`] newer ones of the same cluster.
+/// Returns the deletable checkpoints: for each of their slots there are [`KEPT`] newer ones of the same cluster.
 ///
-/// If a group has two owners, a checkpoint of one does not count for the other's slots. So the last checkpoint with a slot never goes.
+/// If a group has two owners, a checkpoint of one does not count for the other's slots. So the last checkpoint with a slot is never deleted.
 pub fn plan_deletes(listed: &Listed) -> Vec<CheckpointId> {
     let is_superseded = |id: &CheckpointId| {
         (0..GROUP).filter(|slot| id.slots >> slot & 1 == 1).all(|slot| {
@@ -122,15 +119,13 @@ pub fn plan_deletes(listed: &Listed) -> Vec<CheckpointId> {
     listed.pieces.keys().filter(|id| is_superseded(id)).copied().collect()
 }
 
-/// Deletes a group's outdated checkpoints, and the remains of interrupted ones. Returns how many. That is none if the store cannot delete.
-///
-/// # Errors
-/// Errors of the store, except refusals. What was deleted before the error is gone.
+/// Deletes a group's outdated checkpoints and the remains of interrupted ones, and returns their number.
+/// A store that refuses deletes causes no error. After an error, earlier deletions stay in effect.
 pub async fn prune(vault: &Vault, group: u8, cluster: ClusterId) -> Result<u64> {
     let listed = list(vault, group).await?;
     let mut deleted = 0;
     for id in of_cluster(plan_deletes(&listed), cluster) {
-        // Delete the head first. Without it nobody begins to read the rest.
+        // Delete the head first, so that no reader starts on the remaining pieces.
         for piece in listed.pieces.get(&id).into_iter().flatten() {
             let name = names::checkpoint(id, *piece);
             if !delete_if_allowed(vault.backend.as_ref(), &name)

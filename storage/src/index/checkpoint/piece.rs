@@ -7,8 +7,8 @@
 //! entries  entries u32 · writers u32 · writers × { cluster u64 · session u64 · part u64 } · ids, 32 each
 //!          · writer of each u32 · seq of each u32 · frame offset of each u32 · frame length of each u32 · place of each u32 · lost of each u8
 //! ```
-//! Values of one column stand together, because these compress well and ids do not. Locations are not checked here, because
-//! the index accepts what sessions report. One strange location may cost a failed read, but not the whole checkpoint.
+//! The layout is columnar, because these columns compress well and ids do not. Locations are not validated here, because
+//! the index accepts what sessions report. One invalid location may cost a failed read, but not the whole checkpoint.
 
 use crate::bounds::{CHECKPOINT_ENTRIES_MAX, CHECKPOINT_PIECE_MAX, CHECKPOINT_PIECES_MAX};
 use crate::error::FormatError;
@@ -24,24 +24,24 @@ const WHAT: &str = "checkpoint of slots";
 const HEAD: u32 = 0;
 const PACKS: u32 = 1;
 const ENTRIES: u32 = 2;
-/// Bytes of an entry beside its writer.
+/// Bytes of an entry, without its writer.
 const ENTRY: usize = 53;
 const WRITER: usize = 24;
-/// A set of packs is closed at half a piece: it grows by a writer and a run at once.
+/// A pack set is closed at half the maximum piece size, because one more pack can add both a writer and a run.
 const SET_TARGET: usize = CHECKPOINT_PIECE_MAX / 2;
 
-/// What the head says of the rest.
+/// The head of a checkpoint, which describes the other pieces.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Head {
-    /// The slots, as in the name.
+    /// Bitmap of the slots, as in the checkpoint's name.
     pub slots: u64,
-    /// Entries of all pieces.
+    /// Total number of entries.
     pub entries: u64,
-    /// Packs of all pieces.
+    /// Total number of packs.
     pub packs: u64,
-    /// Pieces of packs; they are numbered from 1.
+    /// Number of pack pieces. They are numbered from 1.
     pub pack_pieces: u32,
-    /// Of each piece of entries, the slots of its first and its last entry within the group; numbered after those of packs.
+    /// The first and last slot, within the group, of each entry piece. Entry pieces are numbered after the pack pieces.
     pub spans: Vec<(u8, u8)>,
 }
 
@@ -50,7 +50,7 @@ pub struct Head {
 pub struct PackSet(pub(in crate::index) Runs);
 
 impl PackSet {
-    /// Adds a pack that stands behind all that are in; says whether it does.
+    /// Appends a pack. Returns `false` unless it sorts after all packs in the set.
     pub fn push(&mut self, pack: PackId) -> bool {
         self.0.ends().is_none_or(|(_, last)| last < pack) && self.0.push(pack)
     }
@@ -60,7 +60,7 @@ impl PackSet {
         self.0.packs()
     }
 
-    /// Whether there is none.
+    /// Whether the set has no packs.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -70,7 +70,7 @@ impl PackSet {
         self.0.encoded_length() >= SET_TARGET
     }
 
-    /// Ranges of packs, ascending: of a writer, the first number and the last.
+    /// Returns the runs of packs, ascending, as writer, first number and last number.
     pub fn ranges(&self) -> impl Iterator<Item = (Writer, u32, u32)> {
         let ranges = |(writer, runs): (Writer, &[(u32, u32)])| {
             runs.iter()
@@ -81,26 +81,23 @@ impl PackSet {
     }
 }
 
-/// Entries, their ids ascending.
+/// Index entries, sorted by id.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Entries(pub Vec<Found>);
 
-/// A piece.
+/// One stored object of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CheckpointPiece {
     /// Piece 0.
     Head(Head),
-    /// Packs.
+    /// A part of the set of covered packs.
     Packs(PackSet),
-    /// Entries.
+    /// A part of the index entries.
     Entries(Entries),
 }
 
 impl CheckpointPiece {
-    /// Its plaintext.
-    ///
-    /// # Panics
-    /// When there are more entries than a piece takes.
+    /// Encodes the plaintext. Panics if there are more entries than a piece may hold.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let kind = match self {
@@ -126,10 +123,7 @@ impl CheckpointPiece {
         bytes
     }
 
-    /// Reads a plaintext. Memory is bounded by its length.
-    ///
-    /// # Errors
-    /// [`FormatError::Unsupported`] for another version; else what is wrong with it.
+    /// Decodes a plaintext, with memory bounded by its length. Fails with [`FormatError::Unsupported`] for another version.
     pub fn decode(plain: &[u8]) -> Result<Self, FormatError> {
         FormatError::check_bound("piece of a checkpoint", plain.len(), CHECKPOINT_PIECE_MAX)?;
         let mut rest = plain;

@@ -1,4 +1,4 @@
-//! Reads a checkpoint piece by piece, and refuses contradictions.
+//! Reads a checkpoint piece by piece, and rejects inconsistencies.
 
 use super::piece::{CheckpointPiece, Entries, Head, PackSet, malformed};
 use crate::bounds::CHECKPOINT_PIECE_MAX;
@@ -17,7 +17,7 @@ pub struct CheckpointReader<'a> {
     head: Head,
     /// The piece to be read next.
     next: u32,
-    /// Pieces read, the head among them.
+    /// Pieces read so far, including the head.
     pub read: u64,
     last_pack: Option<PackId>,
     packs: u64,
@@ -49,7 +49,7 @@ impl<'a> CheckpointReader<'a> {
         })
     }
 
-    /// What its head says.
+    /// The checkpoint's head.
     pub fn head(&self) -> &Head {
         &self.head
     }
@@ -83,7 +83,7 @@ impl<'a> CheckpointReader<'a> {
         Ok(set)
     }
 
-    /// The entries of the next piece with some of these slots. They include entries of other slots. `None` at the end.
+    /// Returns all entries of the next piece that covers any of `slots`, including those of other slots. `None` at the end.
     pub async fn next_entries(&mut self, slots: &SlotSet) -> Result<Option<Vec<Found>>> {
         self.next = self.next.max(self.head.pack_pieces + 1);
         let wanted = slots.group(self.id.group) & self.head.slots;

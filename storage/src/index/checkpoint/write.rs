@@ -19,24 +19,21 @@ use tracing::Instrument as _;
 /// A checkpoint that was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointWritten {
-    /// Its name.
+    /// The id of the new checkpoint.
     pub id: CheckpointId,
-    /// What its head says.
+    /// The checkpoint's head.
     pub head: Head,
-    /// Objects put, the head among them.
+    /// Objects written, including the head.
     pub objects: u64,
-    /// Bytes of them.
+    /// Bytes written.
     pub bytes: u64,
 }
 
-/// Writes a checkpoint of those `slots` in a group that are complete. `None` if none is.
+/// Writes a checkpoint of those `slots` in a group that are complete. Returns `None` if none is. Needs memory for two pieces.
 ///
-/// The writer's session is the newest grant among these slots, and its part is the process's. `number` is the next one
-/// that this process has not used for the group. It needs memory for two pieces. If it is interrupted, pieces without a
-/// head remain, and [`super::prune`] removes them when newer ones exist.
-///
-/// # Errors
-/// Those of the store and of the index. [`crate::backend::BackendError::Exists`] when the number was used.
+/// The writer's session is the newest grant among these slots, and its part is the process's.
+/// `number` is this process's next unused one for the group. A used number fails with [`crate::backend::BackendError::Exists`].
+/// An interruption leaves pieces without a head, and [`super::prune`] removes them when newer checkpoints exist.
 pub async fn write(
     vault: &Arc<Vault>,
     index: &RocksIndex,
@@ -98,7 +95,7 @@ pub async fn write(
             GroupMessage::Slots(_) => unreachable!("an index tells slots once, at first"),
         }
     }
-    // Check this before the head: the index may not have returned everything.
+    // Check this before writing the head: the index may not have returned everything.
     ended(reading.await)?;
     if is_of_packs {
         writing.put_packs(&mut head, set).await?;

@@ -1,15 +1,15 @@
-//! Makes an index again from the store. It first reads index segments, then the footers of packs that no segment lists.
+//! Rebuilds an index from the store. It first reads index segments, then the footers of packs that no segment lists.
 //! If a footer is unreadable, it reads the pack's frames.
 //!
-//! A list of `packs/` says which packs exist. Segments only replace their footers. Damage never stops a rebuild: it
-//! becomes a finding, and the packs behind it are read in another way. Only errors stop it that another try, another
-//! key or a newer program solves: a store that does not answer, or an object of an unknown version.
+//! A listing of `packs/` decides which packs exist. Segments only save reading their footers.
+//! Damage never stops a rebuild: it is reported, and the affected packs are read in another way.
+//! A rebuild stops only on errors that a retry, another key or a newer program solves: an unreachable store, or an unknown format version.
 //!
-//! Cycles that free space delete packs, also while this runs. The newest list of packs explains which of them are missing.
+//! Garbage collection may delete packs concurrently. The newest pack list tells which packs are missing for that reason.
 //!
-//! Memory: about 20 B for each pack in the list, and two segments, eight footers or one pack at a time.
+//! Memory: about 20 B for each listed pack, and two segments, eight footers or one pack at a time.
 //!
-//! This makes a complete index. `slots` makes shares of one, and also uses checkpoints.
+//! This module rebuilds a complete index. `slots` rebuilds individual slots, and also uses checkpoints.
 
 mod packs;
 mod scan;
@@ -39,18 +39,18 @@ use crate::sweep::Absences;
 use crate::tasks::finished;
 use crate::vault::{Vault, names};
 
-/// Findings kept in a report; more are counted only.
+/// Maximum findings that a report keeps. Further ones are only counted.
 pub const FINDINGS_MAX: usize = 1000;
 const SEGMENTS_AHEAD: usize = 2;
 const FOOTERS_AHEAD: usize = 8;
 
-/// Where a rebuild puts what it finds.
+/// The index that a rebuild fills.
 #[async_trait]
 pub trait Target: Send + Sync {
-    /// Adds entries; of several locations of one id the first added stays.
+    /// Adds entries. If an id has several locations, the first one added wins.
     async fn add(&self, entries: Vec<(ChunkId, Location)>) -> Result<(), IndexError>;
 
-    /// Notes that something of a pack is lost.
+    /// Records that a pack is partly or completely lost.
     async fn add_damage(&self, pack: PackId) -> Result<(), IndexError>;
 }
 
@@ -78,10 +78,10 @@ impl Target for super::rocks::Load {
     }
 }
 
-/// What a finding costs.
+/// The data loss that a finding implies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing: what the object says was learned another way, or is not needed.
+    /// No loss: the object's information came from elsewhere, or is not needed.
     Nothing,
     /// Some frames of a pack.
     Part,
@@ -89,14 +89,14 @@ pub enum Loss {
     Whole,
 }
 
-/// Something wrong with one object.
+/// A problem with one object.
 #[derive(Debug)]
 pub struct Finding {
     /// The object's name.
     pub object: String,
-    /// What is wrong.
+    /// The error that the object caused.
     pub error: Error,
-    /// What it costs.
+    /// How much data is lost.
     pub loss: Loss,
 }
 
@@ -109,19 +109,19 @@ pub struct Report {
     pub packs_listed: u64,
     /// Segments read.
     pub segments_read: u64,
-    /// Packs whose footers stood in a segment.
+    /// Packs whose footers came from an index segment.
     pub packs_in_segments: u64,
     /// Footers read one by one.
     pub footers_read: u64,
     /// Packs scanned, because their footers could not be read.
     pub packs_scanned: u64,
-    /// Entries found, before the same id is found again.
+    /// Entries found, including duplicate ids.
     pub entries: u64,
-    /// What is wrong, the first [`FINDINGS_MAX`].
+    /// The first [`FINDINGS_MAX`] findings.
     pub findings: Vec<Finding>,
     /// Number of all findings.
     pub findings_total: u64,
-    /// The newest segment that was read: the index's witness.
+    /// The newest index segment read. If the vault later lacks this object, the vault was rolled back.
     pub witness: Option<String>,
 }
 
@@ -159,7 +159,7 @@ pub async fn rebuild(
     progress: &mut (dyn FnMut(&Report) + Send),
 ) -> Result<Report> {
     let mut report = Report::default();
-    // Keep this order. Packs in a segment were put before the segment, so a pack that is missing in the later list is gone.
+    // Keep this order. A segment is written after its packs, so a pack that is missing in the later listing is gone.
     let segments = list_segments(vault, &mut report).await?;
     let (mut packs, is_all) = list_packs(vault, &mut report).await?;
     let mut absences = match Absences::read(vault).await {
@@ -226,7 +226,7 @@ pub async fn rebuild(
     Ok(report)
 }
 
-/// Whether a cycle has deleted a pack since packs were listed.
+/// Whether garbage collection has deleted a pack since packs were listed.
 async fn went_meanwhile(vault: &Vault, absences: &mut Absences, pack: PackId, error: &Error) -> bool {
     if !error.is_missing() || absences.explain(pack) {
         return error.is_missing();
@@ -234,7 +234,7 @@ async fn went_meanwhile(vault: &Vault, absences: &mut Absences, pack: PackId, er
     absences.renew(vault).await.is_ok() && absences.explain(pack)
 }
 
-/// Whether an error must stop the rebuild. Another try, another key or a newer program helps then, and the index would miss what was not read.
+/// Whether an error must stop the rebuild. A retry, another key or a newer program helps then, and continuing would leave the index incomplete.
 fn stops(error: &Error) -> bool {
     match error {
         Error::While(_, source) => stops(source),
@@ -258,7 +258,7 @@ async fn add(target: &dyn Target, report: &mut Report, entries: Vec<(ChunkId, Lo
     Ok(())
 }
 
-/// The packs of a store: writers share their 24 bytes among their packs.
+/// The packs of a store, grouped by writer, so that a writer's 24 bytes are stored once.
 #[derive(Default)]
 struct Packs(BTreeMap<Writer, BTreeMap<u32, Listed>>);
 
@@ -272,7 +272,7 @@ impl Packs {
         self.0.get_mut(&id.writer)?.get_mut(&id.seq)
     }
 
-    /// Takes out a pack if it is done.
+    /// Removes a pack if it is done.
     #[cfg(feature = "rocks")]
     fn take_done(&mut self, id: PackId) -> bool {
         let Some(packs) = self.0.get_mut(&id.writer) else {
@@ -303,21 +303,21 @@ async fn list_segments(vault: &Vault, report: &mut Report) -> Result<Vec<PackId>
     Ok(segments)
 }
 
-/// Lists the packs. Returns also whether all stores have told theirs.
+/// Lists the packs, and returns whether all stores answered.
 async fn list_packs(vault: &Vault, report: &mut Report) -> Result<(Packs, bool)> {
     let mut packs = Packs::default();
     let note = |listed: backend::Listed| {
         let Some(id) = names::parse_pack(&listed.name) else {
             return report.find(listed.name, no_name("pack"), Loss::Nothing);
         };
-        // An object that is too long for a pack is read only up to its trailer, which refuses it.
+        // Of an oversized object only the trailer is read, and its check rejects the object.
         let length = u32::try_from(listed.length).unwrap_or(u32::MAX);
         let of_writer = packs.0.entry(id.writer).or_default();
         let pack = of_writer.entry(id.seq).or_insert_with(|| {
             report.packs_listed += 1;
             Listed { length, done: false }
         });
-        // One of several copies may have been cut.
+        // One of several copies may be truncated.
         pack.length = length.max(pack.length);
     };
     let is_all = vault.list_each(names::PACKS, note).await?;
@@ -339,7 +339,7 @@ async fn read_segment(vault: &Vault, id: PackId) -> Result<Vec<IndexSegmentEntry
     read.doing(|| format!("read index segment {name}"))
 }
 
-/// Takes the footers in a segment for those packs that are there as the segment says.
+/// Adds the footers in a segment, for packs that exist with the length that the segment states.
 async fn take_segment(
     target: &dyn Target,
     packs: &mut Packs,
@@ -355,7 +355,7 @@ async fn take_segment(
             target.add_damage(pack).await?;
             continue;
         };
-        // Another length is damage, and the footer or a scan will report it.
+        // A different length means damage, which reading the footer or scanning will report.
         if listed.done || u64::from(listed.length) != length {
             continue;
         }
@@ -387,7 +387,7 @@ fn check_inside(footer: &Footer, length: u64) -> Result<(), FormatError> {
     Ok(())
 }
 
-/// Reads whatever it can of a pack with an unreadable footer. `why` is the reason. Returns what is lost.
+/// Salvages the frames of a pack whose footer is unreadable because of `why`. Returns the loss.
 async fn take_frames(
     vault: &Arc<Vault>,
     target: &dyn Target,
@@ -429,7 +429,7 @@ async fn take_frames(
     }
 }
 
-/// Scans on a blocking thread: it opens and names tens of megabytes.
+/// Scans on a blocking thread, because a scan decrypts and hashes tens of megabytes.
 async fn scan(vault: &Arc<Vault>, id: PackId, pack: Bytes) -> Result<Scan> {
     let vault = vault.clone();
     let scanned = tokio::task::spawn_blocking(move || scan::scan(&vault, id, &pack));

@@ -1,4 +1,4 @@
-//! The list of a vault's packs. One worker makes it for a wave of grants, and passes it on to the others.
+//! The listing of a vault's packs. One worker makes it for a batch of slot grants, and passes it on to the others.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,9 @@ use crate::ids::{PackId, Writer};
 use crate::index::runs::{Runs, take, take_u32};
 use crate::vault::{Vault, names};
 
-/// The version of its bytes.
 const VERSION: u32 = 1;
 const WHAT: &str = "list of packs";
-/// Names that no pack has, told one by one.
+/// Maximum invalid names to report.
 const STRANGE_MAX: usize = 100;
 
 /// Packs that a listing showed, with their lengths: 8 B each in memory, and some 4 B encoded.
@@ -23,15 +22,15 @@ pub struct PackList {
 }
 
 impl PackList {
-    /// Lists `packs/`, in all stores that answer. Names that no pack has are kept apart.
+    /// Lists `packs/` in all stores that answer. Invalid names are kept separately.
     pub async fn list(vault: &Vault) -> Result<Self> {
         let mut found: BTreeMap<Writer, BTreeMap<u32, u32>> = BTreeMap::new();
         let mut strange = Vec::new();
         let note = |listed: Listed| match names::parse_pack(&listed.name) {
-            // An object that is too long for a pack is read only up to its trailer, which refuses it.
+            // Of an oversized object only the trailer is read, and its check rejects the object.
             Some(id) => {
                 let length = u32::try_from(listed.length).unwrap_or(u32::MAX);
-                // One of several copies may have been cut.
+                // One of several copies may be truncated.
                 let longest = found.entry(id.writer).or_default().entry(id.seq).or_default();
                 *longest = length.max(*longest);
             }
@@ -62,17 +61,17 @@ impl PackList {
         self.count
     }
 
-    /// Whether there is none.
+    /// Whether the listing has no packs.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Names in `packs/` that no pack has, the first of them. They are not handed on.
+    /// The first invalid names found in `packs/`. They are not encoded.
     pub fn strange(&self) -> &[String] {
         &self.strange
     }
 
-    /// The length of a pack in the list. It is the largest number if the object is too long for a pack.
+    /// The length of a listed pack. It saturates at `u32::MAX` for an oversized object.
     pub fn length(&self, pack: PackId) -> Option<u32> {
         let packs = self.packs.get(&pack.writer)?;
         let at = packs.binary_search_by_key(&pack.seq, |(seq, _)| *seq).ok()?;
@@ -102,7 +101,7 @@ impl PackList {
         self.packs.get(&writer).map(Vec::as_slice)
     }
 
-    /// Its bytes: version u32 (1), a set of packs as in checkpoints, then the length of each, u32.
+    /// Encodes the listing: version u32 (1), a set of packs as in checkpoints, then each pack's length as u32.
     pub fn encode(&self) -> Vec<u8> {
         let mut runs = Runs::default();
         for (pack, _) in self.iter() {
@@ -117,10 +116,7 @@ impl PackList {
         bytes
     }
 
-    /// Reads its bytes. Memory is bounded by their number.
-    ///
-    /// # Errors
-    /// [`FormatError::Unsupported`] for another version; else what is wrong with them.
+    /// Decodes a listing, with memory bounded by the input's length. Fails with [`FormatError::Unsupported`] for another version.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut rest = bytes;
         let version = take_u32(&mut rest, WHAT)?;

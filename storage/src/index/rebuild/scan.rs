@@ -1,6 +1,6 @@
 //! Finds the contents of a pack from its frames, if its footer is unreadable.
 //!
-//! It opens every frame and names every piece, so everything that it finds is good. After damage it looks for the next
+//! The scan decrypts every frame and hashes every piece, so everything that it finds is intact. After damage it looks for the next
 //! frame with a correct checksum. The work depends only on the pack's length, whatever the bytes are.
 
 use bytes::Bytes;
@@ -17,15 +17,15 @@ use crate::vault::Vault;
 
 const FRAME_MAGIC: &[u8] = b"TFRM";
 const TRAILER_MAGIC: &[u8] = b"TEND";
-/// Bytes checksummed in search of frames, as a multiple of the pack's length. Ciphertext that looks like a frame is rare, unless made so.
+/// Checksum budget of the search for frames, in multiples of the pack's length. Ciphertext rarely looks like a frame, unless it is crafted.
 const SEARCH: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Scan {
-    /// Every piece of every good frame.
+    /// Every piece of every intact frame.
     pub(super) entries: Vec<(ChunkId, Location)>,
     pub(super) frames: u32,
-    /// Offsets where there should be a frame and is no good one, and why the first of them is not.
+    /// Offsets where an intact frame was expected but not found. `first_damage` is the error at the first one.
     pub(super) damaged: Vec<u32>,
     pub(super) first_damage: Option<Error>,
 }
@@ -37,10 +37,7 @@ impl Scan {
     }
 }
 
-/// Scans a whole pack.
-///
-/// # Errors
-/// If the header belongs to another object, if its keys are missing here, or if a frame has an unknown kind or codec.
+/// Scans a whole pack. Fails if the header belongs to another object, if its keys are missing, or if a frame has an unknown kind or codec.
 pub(super) fn scan(vault: &Vault, id: PackId, pack: &Bytes) -> Result<Scan> {
     let keys = PackKeys::from_header(&vault.keyring, vault.id, id, pack)?;
     let mut found = Scan::default();
@@ -89,7 +86,7 @@ pub(super) fn scan(vault: &Vault, id: PackId, pack: &Bytes) -> Result<Scan> {
     Ok(found)
 }
 
-/// The ids and places of a frame's pieces; of a footer, none.
+/// Returns the ids and offsets of a frame's pieces. A footer has none.
 fn pieces(vault: &Vault, keys: &PackKeys, header: FrameHeader, frame: &[u8]) -> Result<Vec<(ChunkId, u32)>> {
     let (_, plain) = keys.seal.open(frame)?;
     if !matches!(header.kind, FrameKind::Data | FrameKind::Recipe) {
@@ -111,11 +108,11 @@ fn is_trailer(rest: &[u8]) -> bool {
     rest.len() == TRAILER && rest.starts_with(TRAILER_MAGIC)
 }
 
-/// The checked header of the frame that starts here and is number `number` or later.
+/// Parses and checks the frame at the start of `rest`. Its number must be at least `number`.
 fn frame_at(rest: &[u8], number: u32) -> Result<FrameHeader, FormatError> {
     let header = FrameHeader::parse(rest).map_err(|error| {
         if error.kind() == Kind::Unsupported && !is_sound(rest) {
-            // A flipped bit does not make a new version.
+            // Do not mistake a flipped bit for a newer version.
             return FormatError::Checksum("frame");
         }
         error
@@ -127,7 +124,7 @@ fn frame_at(rest: &[u8], number: u32) -> Result<FrameHeader, FormatError> {
     Ok(header)
 }
 
-/// Whether a frame's checksum is right, whatever its kind and codec: the checksum stands at the same place in all versions.
+/// Whether a frame's checksum is right, whatever its kind and codec. The checksum has the same offset in all versions.
 fn is_sound(rest: &[u8]) -> bool {
     let number = |at: usize| {
         rest.get(at..at + 4)

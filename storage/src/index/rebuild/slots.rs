@@ -1,20 +1,20 @@
 //! Rebuilds slots for a new owner. It uses the newest checkpoints of these slots, and then the packs that those checkpoints lack.
 //!
-//! It is right for these reasons:
-//! 1. *The list of packs is newer than the grant.* If a pack was put before the list was made, it is in the list. So the
-//!    checkpoint has it, or its footer is read. If a pack was put later, its entries will still be inserted. Its session needs
+//! The rebuild is correct for these reasons:
+//! 1. *The pack listing is newer than the grant.* A pack that was written before the listing is in it. So the
+//!    checkpoint has it, or its footer is read. If a pack was written later, its entries will still be inserted. Its session needs
 //!    an acknowledgement under a grant that is current when it commits, and that is ours or a later one. So no pack is missed.
 //! 2. *Inserts go on meanwhile.* Both sides change an entry under the index's lock, and the rebuild never replaces what
 //!    a session did ([`super::super::entry::decide_fill`]). A session may have stored an id again because it asked too
-//!    early. Then the first good location stays, and the duplicate's space is freed some day.
-//! 3. *An entry counts only if its pack is in the list and not dead.* So entries of deleted packs never come back, even from a
-//!    checkpoint that was written before. After a store was set back, a checkpoint knows no more than the store. A checkpoint
-//!    may be newer than the list. Entries of packs that are missing in the list then belong to sessions that ask again (1).
+//!    early. Then the first good location stays, and the duplicate's space is eventually freed.
+//! 3. *An entry counts only if its pack is listed and not dead.* So entries of deleted packs never come back, even from an
+//!    older checkpoint. After a store was rolled back, a checkpoint knows no more than the store. A checkpoint
+//!    may be newer than the listing. Entries of unlisted packs then belong to sessions that insert them again (1).
 //! 4. *A footer gives entries only to slots whose checkpoint lacks the pack.* Others have them. Slots that are not being rebuilt get nothing.
-//! 5. *A checkpoint that cannot be read completely does not count.* The next older one is tried, and at last none.
-//!    Entries that were taken before the error were authenticated, and stay because of (3).
+//! 5. *A checkpoint that cannot be read completely does not count.* The next older one is tried, and finally the slots start without one.
+//!    Entries that were added before the error were authenticated, and stay because of (3).
 //! 6. *Checkpoints of other clusters are not read*, because sessions of another log decided what they marked as lost.
-//! 7. *Known damage comes in as lost*, whoever reports the entry. A footer says what a frame should contain, but not
+//! 7. *Entries in known damage are added as lost*, whatever their source. A footer says what a frame should contain, but not
 //!    whether it is readable. So another copy wins, or the next backup stores the chunk again.
 //!
 //! Memory: the list, 8 B for each pack and 64 checkpoints, and 60 MB for a piece of a checkpoint and the entries of a
@@ -45,41 +45,40 @@ use crate::index::{ChunkIndex, Found, IndexError};
 use crate::sweep::Absences;
 use crate::vault::{Vault, names};
 
-/// When to read a writer's segments: if they have at most this many packs for each one that is needed. A footer costs
-/// requests of its own, and a segment costs the bytes of all its packs.
+/// Read a writer's segments if they have at most this many packs per needed one. A footer costs requests; a segment costs bytes for all its packs.
 const SEGMENT_WORTH: usize = 8;
-/// Up to so many writers' segments are listed writer by writer; for more the whole folder is.
+/// Up to this many writers, segments are listed per writer. For more, all segments are listed at once.
 const LISTED_ALONE_MAX: usize = 64;
-/// Packs whose fate is told to the index at once.
+/// Packs per batch that is reported to the index as completely indexed.
 const PACKS_AT_ONCE: usize = 1 << 14;
 
 /// What a rebuild of slots did.
 #[derive(Debug, Default)]
 pub struct SlotReport {
-    /// The slots that were filled: those asked for that were begun and not complete.
+    /// The slots that were filled: the requested ones that were begun but not complete.
     pub slots: SlotSet,
     /// Slots for which no checkpoint could be read.
     pub slots_bare: u64,
-    /// Checkpoints read whole.
+    /// Checkpoints that were read completely.
     pub checkpoints_read: u64,
-    /// Objects of checkpoints read.
+    /// Checkpoint objects read.
     pub checkpoint_pieces_read: u64,
     /// Entries taken from checkpoints.
     pub checkpoint_entries: u64,
     /// Entries of checkpoints that were left out, because their pack is dead or not in the list.
     pub entries_left_out: u64,
-    /// Packs of the list that are dead.
+    /// Listed packs that are being deleted.
     pub packs_dead: u64,
-    /// Packs of the list that no checkpoint lacks.
+    /// Listed packs that the checkpoints cover for all slots.
     pub packs_in_checkpoints: u64,
-    /// Packs that are in these slots whole now.
+    /// Packs that are now completely indexed in these slots.
     pub packs_whole: u64,
-    /// What was read beside checkpoints, and findings. `packs_listed` is the list's.
+    /// The findings, and the reads other than checkpoints. `packs_listed` is the length of the given listing.
     pub read: Report,
 }
 
 impl SlotReport {
-    /// Adds what was done for some of its slots from checkpoints.
+    /// Adds the checkpoint counts and findings of some of the slots.
     fn add(&mut self, of_some: Self) {
         self.slots_bare += of_some.slots_bare;
         self.checkpoints_read += of_some.checkpoints_read;
@@ -90,23 +89,20 @@ impl SlotReport {
     }
 }
 
-/// Fills new slots from the store. After a success, [`Filling::complete`] must complete them. After an error, they are
-/// rebuilt with another list, and what was filled by then does no harm.
+/// Fills new slots from the store. After a success, [`Filling::complete`] must complete them.
+/// After an error, they are rebuilt with another listing, and the entries added so far do no harm.
 ///
-/// ◆ The list of `packs` must be made after `filling` was given out. Then it has all packs that nobody will insert here
-/// any more, or the slots have started again.
+/// ◆ `packs` must be listed after `filling` was issued. Then it has all packs that nobody will insert here any more, or the slots have restarted.
 ///
-/// `dead` says whether a pack is being deleted. Struck packs are not dead: the index hides them from writers by itself, and readers may look for a piece
-/// in them. `damaged` says whether a piece lies in known damage.
-/// `progress` is called after each group's checkpoints, each segment and each pack. Segments, footers and checkpoints
-/// need `K_meta`. Scanning a pack with an unreadable footer also needs `K_data`. Without that key such a pack is a
-/// finding, and is left out.
+/// `dead` says whether a pack is being deleted. Condemned packs are not dead: the index hides them from writers, and readers may still need them.
+/// `damaged` says whether a piece is in known damage. `progress` is called after each group's checkpoints, each segment and each pack.
+/// Segments, footers and checkpoints need `K_meta`. Scanning a pack with an unreadable footer also needs `K_data`.
+/// Without that key, such a pack is reported and skipped.
 ///
-/// May be dropped: what is being added then still comes in, unless the slots are complete or were begun anew by then.
+/// Cancel safety: entries in flight are still added, unless the slots are complete or have restarted by then.
 ///
 /// # Errors
-/// Errors of the store (but not missing or incomplete objects), errors of the index, and
-/// [`Kind::Unsupported`](tresor_vocabulary::failure::Kind::Unsupported).
+/// Store errors other than missing or incomplete objects, index errors, and [`Kind::Unsupported`](tresor_vocabulary::failure::Kind::Unsupported).
 pub async fn rebuild_slots(
     vault: &Arc<Vault>,
     filling: &Filling,
@@ -146,9 +142,9 @@ struct Rebuild<'a> {
 /// The starting points of a rebuild: groups of slots with the same checkpoint, or without one, and the packs that the checkpoint lacks.
 struct Bases {
     slots: Vec<SlotSet>,
-    /// Where the packs of a writer begin in `lacking`.
+    /// The position of each writer's first pack in the listing.
     starts: BTreeMap<Writer, usize>,
-    /// For each pack of the list, the bases that lack it, one bit each; `words` words.
+    /// For each listed pack, a bitmap of the bases that lack it, `words` words long.
     lacking: Vec<u64>,
     words: usize,
     packs: usize,
@@ -171,7 +167,7 @@ impl Bases {
         }
     }
 
-    /// Adds one that lacks all packs.
+    /// Adds a base that lacks all packs.
     fn add(&mut self, slots: SlotSet) -> usize {
         let base = self.slots.len();
         self.slots.push(slots);
@@ -190,7 +186,7 @@ impl Bases {
         base
     }
 
-    /// Says that a base has all packs of a set.
+    /// Records that a base has all packs of a set.
     fn has(&mut self, base: usize, set: &PackSet, list: &PackList) {
         for (writer, first, last) in set.ranges() {
             let (Some(start), Some(packs)) = (self.starts.get(&writer), list.of(writer)) else {
@@ -222,7 +218,7 @@ impl Bases {
             .any(|word| *word != 0)
     }
 
-    /// The place of a pack in the list.
+    /// The position of a pack in the listing.
     fn place(&self, pack: PackId, list: &PackList) -> Option<usize> {
         let packs = list.of(pack.writer)?;
         let at = packs.binary_search_by_key(&pack.seq, |(seq, _)| *seq).ok()?;
@@ -266,7 +262,7 @@ impl Rebuild<'_> {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Reads what packs say that are lacking somewhere, and tells the index which are in whole.
+    /// Indexes the packs that some base lacks, and tells the index which packs are completely indexed.
     async fn take_packs(&mut self, progress: &mut (dyn FnMut(&SlotReport) + Send)) -> Result<()> {
         let mut whole = Vec::new();
         let mut lacking = Packs::default();
@@ -289,16 +285,16 @@ impl Rebuild<'_> {
         self.are_whole(whole).await
     }
 
-    /// Behind everything that was added of them, so that a crash never leaves this without that.
+    /// Marks packs as completely indexed. This follows all their entries, so that a crash never leaves the mark without them.
     async fn are_whole(&mut self, packs: Vec<PackId>) -> Result<()> {
         self.report.packs_whole += packs.len() as u64;
         Ok(self.filling.add_packs(packs).await?)
     }
 
-    /// Reads segments that stand for the footers of many packs that are lacking.
+    /// Reads the index segments that save reading many footers of missing packs.
     ///
-    /// A writer's segments list its packs roughly in their order, and the missing ones were put last, after a
-    /// checkpoint. So segments are read from the newest back, until one has no missing pack.
+    /// A writer's segments list its packs roughly in order, and the missing ones were written last, after a checkpoint.
+    /// So segments are read from the newest back, until one has no missing pack.
     async fn take_segments(
         &mut self,
         lacking: &mut Packs,
@@ -341,8 +337,7 @@ impl Rebuild<'_> {
                         self.report.read.segments_read += 1;
                         let before = self.report.read.packs_in_segments;
                         let listed: Vec<PackId> = entries.iter().map(|entry| entry.pack).collect();
-                        // Ask only for missing packs. A pack that is not in the list was dead and is deleted, or the
-                        // rebuild of a whole index reports it.
+                        // Take only packs that a base lacks. An unlisted pack was dead and is deleted, or a full rebuild reports it.
                         let wanted = entries
                             .into_iter()
                             .filter(|entry| lacking.get(entry.pack).is_some())
@@ -391,7 +386,7 @@ impl Rebuild<'_> {
         Ok(segments)
     }
 
-    /// Reads footers of packs that no segment told of, and frames where there is no footer.
+    /// Reads the footers of packs that no segment covered, and scans packs whose footer is unreadable.
     async fn take_footers(
         &mut self,
         lacking: Packs,
@@ -441,7 +436,7 @@ impl Rebuild<'_> {
     }
 }
 
-/// Takes the pieces of packs for the slots that lack the pack.
+/// Adds a pack's pieces only to the slots that lack the pack.
 struct Lacking<'a> {
     filling: &'a Filling,
     bases: &'a Bases,

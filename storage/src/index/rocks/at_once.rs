@@ -1,8 +1,8 @@
-//! Looks up a few ids on the thread that asks.
+//! Looks up a few ids inline, on the calling thread.
 //!
-//! If the files are in memory, handing a few ids to another thread takes as long as looking them up, and far longer when the cores
-//! are busy. If they are not, the thread waits for a disk, and others must not wait with it. Nobody knows beforehand which case it
-//! will be. So the last reads decide: Linux counts for each thread how much it read from disks (`ru_inblock`, see getrusage(2)).
+//! If the files are cached, handing a few ids to another thread takes as long as the lookup, and far longer on busy cores.
+//! If they are not, the lookup blocks on a disk, and must not stall other tasks.
+//! So recent reads predict the next one: Linux counts disk reads per thread (`ru_inblock`, see getrusage(2)).
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -12,17 +12,16 @@ use super::RocksIndex;
 use crate::ids::ChunkId;
 use crate::index::{Answer, IndexSession};
 
-/// Most ids that are looked up on the thread that asks: those of a segment of 4 MiB, one to two milliseconds. More are faster on several threads.
+/// Maximum ids of an inline lookup: those of a 4 MiB segment, which take one to two milliseconds. More are faster on several threads.
 const IDS_MAX: usize = 192;
-/// Ids of one read, after which it is seen whether a disk was read: as many as RocksDB looks up together.
+/// Ids per read between checks for disk I/O: as many as RocksDB looks up together.
 const READ: usize = 32;
-/// Reads from memory, one after the other, from which on the next one is expected to be, too.
+/// Consecutive cached reads after which the next read is expected to be cached, too.
 const CALM: u32 = 32;
 
-/// How the last reads went.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// How many were from memory, since one was not; counted to [`CALM`].
+    /// Consecutive reads without disk I/O, counted up to [`CALM`].
     calm: AtomicU32,
 }
 
@@ -31,7 +30,7 @@ impl Reads {
         self.calm.load(Ordering::Relaxed) >= CALM
     }
 
-    /// Reads, and takes note of whether that was from memory.
+    /// Runs a read, and records whether it caused disk I/O.
     pub(super) fn watch<T>(&self, read: impl FnOnce() -> T) -> T {
         let before = from_disk();
         let done = read();
@@ -48,15 +47,15 @@ impl Reads {
     }
 }
 
-/// How often a disk was read for this thread; none if the system does not say.
+/// This thread's count of disk reads, or `None` if the system does not report it.
 fn from_disk() -> Option<i64> {
     let usage = getrusage(UsageWho::RUSAGE_THREAD).ok()?;
     Some(usage.block_reads())
 }
 
 impl RocksIndex {
-    /// Answers like [`lookup`], but without another thread. If the files are in memory, this takes at most two
-    /// milliseconds. Returns none if they may not be in memory, if there are more than 192 ids, or after an error. Then ask [`lookup`].
+    /// Like [`lookup`], but on the calling thread. If the files are cached, this takes at most two milliseconds.
+    /// Returns `None` if they may not be cached, for more than 192 ids, or after an error. Then call [`lookup`].
     ///
     /// [`lookup`]: crate::index::ChunkIndex::lookup
     pub fn lookup_at_once(&self, session: IndexSession, ids: &[ChunkId]) -> Option<Vec<Answer>> {

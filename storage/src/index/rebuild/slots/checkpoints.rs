@@ -17,24 +17,24 @@ use crate::vault::{Vault, names};
 /// How many groups' checkpoints are read at once. While one waits for the store, another one is decoded, and a third one is written into files.
 pub(super) const GROUPS_AHEAD: usize = 3;
 
-/// Each rebuild may always read one group. To read more at once it needs a place here. A worker may rebuild all its vaults at the same
-/// time, and each group needs 60 MB. A store that does not answer may block these places, but never the first group of the others.
+/// Process-wide permits for extra groups, which need 60 MB each. A worker may rebuild all its vaults at once.
+/// Each rebuild may always read one group. So a hung store may hold these permits, but never blocks other rebuilds completely.
 static MORE_GROUPS: Semaphore = Semaphore::const_new(GROUPS_AHEAD - 1);
 
-/// Reads checkpoints, and adds to the index what they have of the slots that are filled.
+/// Reads checkpoints, and adds their entries to the slots that are being filled.
 pub(super) struct Checkpoints<'a> {
     pub(super) vault: &'a Arc<Vault>,
     pub(super) filling: &'a Filling,
     pub(super) list: &'a PackList,
     pub(super) dead: &'a (dyn Fn(PackId) -> bool + Send + Sync),
     pub(super) damaged: &'a (dyn Fn(&Location) -> bool + Send + Sync),
-    /// The place for the first group.
+    /// This rebuild's own permit for one group.
     pub(super) first: Semaphore,
-    /// A group could not be taken, so the rebuild is to end.
+    /// A group failed, so the rebuild must stop.
     pub(super) has_failed: AtomicBool,
 }
 
-/// What the checkpoints of one group gave.
+/// The result of reading one group's checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
     /// The slots of a group that are being filled, by their starting point: the packs in their checkpoint, or none.
@@ -43,7 +43,7 @@ pub(super) struct Taken {
 }
 
 impl Checkpoints<'_> {
-    /// Finds a base for each slot of a group; none once another group has failed.
+    /// Finds a base for each slot of a group. Returns `None` once another group has failed.
     pub(super) async fn take(&self, group: u8) -> Result<Option<Taken>> {
         let _place = tokio::select! {
             place = self.first.acquire() => place,
@@ -84,7 +84,7 @@ impl Checkpoints<'_> {
                     taken.bases.push((slots, packs));
                 }
                 Err(error) if stops(&error) => return Err(error),
-                // Do not believe its list of packs. The slots will start from another checkpoint.
+                // Do not trust this checkpoint's set of packs. The slots will start from another checkpoint.
                 Err(error) => {
                     let name = names::checkpoint(id, 0);
                     taken.report.read.find(name, error, Loss::Nothing);
@@ -98,7 +98,7 @@ impl Checkpoints<'_> {
         Ok(Some(taken))
     }
 
-    /// Adds the checkpoint's entries for these slots. Returns the packs that it has completely, or none if another group has failed.
+    /// Adds the checkpoint's entries for these slots. Returns the packs that it covers, or `None` if another group has failed.
     async fn take_one(
         &self,
         id: CheckpointId,
