@@ -1,6 +1,4 @@
-//! The audit trail: who did what, and whether it is whole.
-//!
-//! Whoever looks stands in the trail, too. So this page does not look again by itself.
+//! The audit trail, and whether its hash chain is intact. Reading the trail is audited too, so this page does not auto-refresh.
 
 use askama::Template;
 use futures::try_join;
@@ -27,7 +25,7 @@ struct Entry {
 #[template(path = "audit.html")]
 struct Page {
     frame: Frame,
-    /// Why the trail is broken; empty: it is whole.
+    /// Why the hash chain is broken; empty if it is intact.
     broken: String,
     first: String,
     last: String,
@@ -72,7 +70,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         csv_url: save("csv"),
         broken: match chain.whole {
             true => String::new(),
-            false if chain.broken.is_empty() => String::from("nobody knows why"),
+            false if chain.broken.is_empty() => String::from("no reason is given"),
             false => chain.broken,
         },
         first: count(chain.first),

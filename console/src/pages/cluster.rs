@@ -1,4 +1,4 @@
-//! The machines of the cluster: who answers, who does what, and what they may do at a time.
+//! The cluster page: coordinators, workers and limits.
 
 use askama::Template;
 use futures::try_join;
@@ -12,7 +12,7 @@ use crate::frame::{Frame, Section};
 use crate::reply::{Reply, Trouble, page};
 use crate::words::{many, url};
 
-/// A clock that differs by more from the leader's is told, milliseconds.
+/// Clock skew against the leader above which the page warns.
 const CLOCK_MS: i64 = 60_000;
 
 struct Coordinator {
@@ -30,11 +30,10 @@ pub(super) struct Worker {
     pub(super) jobs: String,
     pub(super) items: Option<String>,
     pub(super) version: String,
-    /// What is odd about it.
+    /// A warning about clock skew; may be empty.
     pub(super) why: String,
 }
 
-/// A limit: of what, and what it comes to now.
 struct Limit {
     of: String,
     rates: String,
@@ -46,7 +45,7 @@ struct Limit {
 struct Page {
     frame: Frame,
     coordinators: Vec<Coordinator>,
-    /// How many of them may be lost.
+    /// How many coordinators may fail, as a sentence.
     spare: String,
     workers: Vec<Worker>,
     back: String,
@@ -55,7 +54,7 @@ struct Page {
     join_why: Option<String>,
 }
 
-/// A new machine, and what to type there.
+/// A join token, and the command that uses it.
 #[derive(Template)]
 #[template(path = "join.html")]
 struct Join {
@@ -75,9 +74,9 @@ fn clock_is_off(clock_ms: i64) -> String {
 
 fn coordinator(row: v1::Coordinator) -> Coordinator {
     let sign = match (row.reachable, row.leader, clock_is_off(row.clock_ms)) {
-        (false, ..) => Sign::bad("does not answer"),
+        (false, ..) => Sign::bad("unreachable"),
         (true, _, off) if !off.is_empty() => Sign::warn(off),
-        (true, true, _) => Sign::good("leads"),
+        (true, true, _) => Sign::good("leader"),
         (true, false, _) => Sign::good("ok"),
     };
     Coordinator {
@@ -87,16 +86,18 @@ fn coordinator(row: v1::Coordinator) -> Coordinator {
     }
 }
 
-/// How many coordinators may be lost before the cluster stops.
+/// How many coordinators may fail before the cluster loses its quorum.
 fn spare(coordinators: &[v1::Coordinator]) -> String {
     let voters = coordinators.iter().filter(|row| row.role == "voter");
     let (all, there) = (voters.clone().count(), voters.filter(|row| row.reachable).count());
     let spare = there.saturating_sub(all / 2 + 1);
     match (all, spare) {
-        (1, _) => String::from("If this one is lost, the cluster stands still until it is recovered."),
-        (_, 0) => String::from("If one more is lost, the cluster stands still."),
-        (_, 1) => String::from("Any one may be lost."),
-        (_, spare) => format!("Any {spare} may be lost."),
+        (1, _) => {
+            String::from("No high availability: if this coordinator fails, the cluster stops until it is recovered.")
+        }
+        (_, 0) => String::from("If one more fails, the cluster loses its quorum and stops."),
+        (_, 1) => String::from("The cluster tolerates 1 failure."),
+        (_, spare) => format!("The cluster tolerates {spare} failures."),
     }
 }
 
@@ -106,15 +107,15 @@ pub(super) fn worker(row: v1::Worker) -> Worker {
         url: url("/worker", &[("name", &row.name)]),
         sign: match row.state.as_str() {
             "ready" => Sign::good("ready"),
-            "silent" => Sign::bad(format!("silent for {}", human::elapsed(row.silent_ms))),
-            "drained" => Sign::warn("gets no jobs"),
+            "silent" => Sign::bad(format!("offline for {}", human::elapsed(row.silent_ms))),
+            "drained" => Sign::warn("drained"),
             state => Sign::warn(state),
         },
         jobs: match row.no_jobs {
             true => String::from("index only"),
             false => format!("{} of {}", row.running, row.permits),
         },
-        // What a silent one reaches is not known.
+        // The items that an offline worker reaches are unknown.
         items: row
             .items
             .filter(|_| row.state != "silent")
@@ -148,7 +149,7 @@ fn limit(row: v1::LimitRow) -> Limit {
     Limit {
         of,
         rates: match rates.as_slice() {
-            [] => String::from("none at this hour"),
+            [] => String::from("unlimited at this hour"),
             rates => rates.join(", "),
         },
         jobs: many(row.jobs, "job"),
@@ -178,7 +179,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     })
 }
 
-/// Makes a token with which one machine joins. Sent again, the form shows the same one.
+/// Creates a single-use join token. Resubmitting the form shows the same token.
 pub(crate) async fn join(ask: Ask) -> Result<Reply, Trouble> {
     let request = v1::CreateJoinTokenRequest {
         idempotency_key: ask.key()?,
@@ -252,9 +253,9 @@ mod tests {
     #[test]
     fn a_page_says_how_many_coordinators_may_be_lost() {
         let three = |last| [voter("c1", true), voter("c2", true), voter("c3", last)];
-        assert_eq!(spare(&three(true)), "Any one may be lost.");
-        assert!(spare(&three(false)).starts_with("If one more is lost"));
-        assert!(spare(&[voter("c1", true)]).starts_with("If this one is lost"));
+        assert_eq!(spare(&three(true)), "The cluster tolerates 1 failure.");
+        assert!(spare(&three(false)).starts_with("If one more fails"));
+        assert!(spare(&[voter("c1", true)]).starts_with("No high availability"));
     }
 
     #[tokio::test]

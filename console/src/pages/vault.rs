@@ -1,4 +1,4 @@
-//! One vault: where it lies, what is in it, and how its space is freed.
+//! The page of one vault: stores, replication, garbage collection and verification.
 
 use askama::Template;
 use tresor_proto::v1;
@@ -16,24 +16,24 @@ struct Store {
     url: String,
     region: String,
     sign: Sign,
-    /// What backups and copies do with it.
+    /// Synchronous or asynchronous.
     role: &'static str,
     points: String,
     read: String,
-    /// The whole error, or why it is in doubt.
+    /// The full error, or why the store needs a resync.
     why: String,
-    /// The job that copies to it; empty: none does.
+    /// The URL of the replication job; empty if there is none.
     job_url: String,
 }
 
-/// Space that will be freed.
+/// Condemned data that awaits deletion.
 struct Wait {
     size: String,
     when: String,
 }
 
 struct Space {
-    /// What a cycle does now; empty: none runs.
+    /// The current step of garbage collection; empty if none runs.
     now: String,
     job_url: String,
     is_paused: bool,
@@ -41,7 +41,7 @@ struct Space {
     waits: Vec<Wait>,
     to_free: Option<String>,
     freed: Option<String>,
-    /// Removed points whose data only a hold keeps.
+    /// Removed points whose data only a legal hold keeps.
     held: Option<String>,
     error: String,
     tried: Option<String>,
@@ -56,18 +56,18 @@ struct Page {
     facts: Vec<(&'static str, String)>,
     items_url: String,
     stores: Vec<Store>,
-    /// Stores that backups wait for, before they write there.
+    /// Failover targets that must be in sync before backups continue.
     turning: Vec<String>,
-    /// Makes others the stores that backups write to; empty: there are none, or a home does it by a command.
+    /// The URL of the failover page; empty without replicas, and in standalone mode, which shows a command instead.
     turn_url: String,
     turn_command: String,
     turn_why: Option<String>,
     space: Space,
-    /// What a copy in another store takes.
+    /// A note on the cost of adding a replica.
     copy: String,
     copy_command: String,
     kit: String,
-    /// Stores that keep old versions; may be empty.
+    /// Stores with object versioning; may be empty.
     versioned: String,
     levels: Vec<(&'static str, &'static str)>,
     verify_why: Option<String>,
@@ -75,22 +75,21 @@ struct Page {
     store_why: Option<String>,
 }
 
-/// How closely a verify looks, and what that finds.
 const LEVELS: [(&str, &str); 4] = [
     ("checks", "Lengths and checksums"),
     ("names", "All objects exist (quick)"),
-    ("recipes", "All chunks of every point are there"),
+    ("recipes", "All needed chunks exist"),
     ("all", "Every byte (slow)"),
 ];
 
-/// `has_others`: another store answers.
+/// `has_others`: another store is reachable.
 fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
     Store {
         sign: sign_of(&store),
         url: human::url(&store.url),
         role: match store.role.as_str() {
-            "follows" => "gets copies",
-            _ => "takes backups",
+            "follows" => "asynchronous",
+            _ => "synchronous",
         },
         points: count(store.points),
         read: match store.read_at.as_str() {
@@ -113,13 +112,13 @@ fn store(clock: &Clock, store: v1::Store, has_others: bool) -> Store {
     }
 }
 
-/// What a copy in another store takes, and what it is for.
+/// Explains the purpose and cost of a replica.
 fn copy(vault: &v1::Vault) -> String {
     let found = vault.sweep.as_ref().map_or(0, |sweep| sweep.stored);
     match (found, vault.bytes_stored) {
-        (0, 0) => String::from("Each store can restore everything alone."),
+        (0, 0) => String::from("Each replica is a complete copy."),
         (0, bytes) | (bytes, _) => format!(
-            "Each store can restore everything alone. The first copy reads {} from {}, and some providers bill that.",
+            "Each replica is a complete copy. The initial replication reads {} from {}, and some providers bill that.",
             human::size(bytes),
             human::url(&vault.url)
         ),
@@ -131,7 +130,7 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
     let waits = sweep.waits.iter().map(|wait| Wait {
         size: human::size(wait.bytes),
         when: match (wait.goes_at.as_str(), wait.job) {
-            ("", 0) => String::from("with a later cycle"),
+            ("", 0) => String::from("in a later run"),
             ("", job) => format!("when job {job} has ended"),
             (at, _) => format!("after {}", clock.short(at)),
         },
@@ -141,7 +140,7 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
         now: match sweep.step.as_str() {
             "" => String::new(),
             "delete" => format!("{} are being deleted", human::size(sweep.going)),
-            _ => String::from("A cycle looks for what no point needs"),
+            _ => String::from("Garbage collection is running"),
         },
         job_url: match sweep.job {
             0 => String::new(),
@@ -163,7 +162,7 @@ fn space(clock: &Clock, sweep: v1::Sweep) -> Space {
             .map(|held| many(held, "removed point")),
         tried: sweep.tried.map(|tried| {
             format!(
-                "{}: {} could go",
+                "{}: {} could be freed",
                 clock.short(&tried.at),
                 human::size(tried.struck.saturating_add(tried.going))
             )
@@ -186,10 +185,10 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
     let turning = turning.map(|store| human::url(&store.url)).collect();
     let sweep = vault.sweep.unwrap_or_default();
     let mut facts = vec![
-        ("Place", human::url(&vault.url)),
+        ("Store", human::url(&vault.url)),
         ("Region", vault.region),
         ("Points", count(vault.points)),
-        ("Written in all", human::size(vault.bytes_stored)),
+        ("Total written", human::size(vault.bytes_stored)),
     ];
     if !vault.catalogue_at.is_empty() {
         facts.push(("Catalogue", clock.ago(&vault.catalogue_at)));
@@ -205,7 +204,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
         ));
     }
     if vault.least > 1 {
-        facts.push(("Copies", format!("a point counts when it is in {} stores", vault.least)));
+        facts.push(("Write quorum", format!("{} stores", vault.least)));
     }
     facts.retain(|(_, value)| !value.is_empty());
     page(&Page {
@@ -260,7 +259,7 @@ pub(crate) async fn verify(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(url("/job", &[("id", &job.id.to_string())])))
 }
 
-/// Copies the vault to another store, and keeps that copy up to date.
+/// Adds a replica to the vault.
 pub(crate) async fn add_store(ask: Ask) -> Result<Reply, Trouble> {
     let text = |name: &str| ask.fields.get(name).trim().to_owned();
     let request = v1::AddStoreRequest {
@@ -274,11 +273,11 @@ pub(crate) async fn add_store(ask: Ask) -> Result<Reply, Trouble> {
     Ok(Reply::Go(url("/vault", &[("name", ask.fields.get("name"))])))
 }
 
-/// Tries what can be freed, frees it now, or stops that for a while.
+/// Controls garbage collection: dry run, run now, pause or resume.
 pub(crate) async fn sweep(ask: Ask) -> Result<Reply, Trouble> {
     let (name, action) = (ask.fields.get("name"), ask.fields.get("action"));
     if action == "now" && ask.fields.get("sure").trim() != name {
-        let why = "the name of the vault is not the one that was typed";
+        let why = "the typed name does not match the vault's name";
         return Err(Trouble::refused(Kind::Invalid, why, "go back, and type its name"));
     }
     let request = v1::SweepVaultRequest {
@@ -328,7 +327,7 @@ mod tests {
                 frame: frame(),
                 name: name.to_owned(),
                 sign: Sign::warn(name),
-                facts: vec![("Place", name.to_owned())],
+                facts: vec![("Store", name.to_owned())],
                 items_url: url("/items", &[("vault", name)]),
                 stores: vault.stores.into_iter().map(|row| store(&clock, row, true)).collect(),
                 turning: vec![name.to_owned()],
@@ -409,7 +408,7 @@ mod tests {
         for part in [
             "since 02:31. Restores read the other stores",
             "/job?id=77",
-            "Backups wait until s3://us-2/main has everything.",
+            "Backups wait until s3://us-2/main is in sync.",
             "/vault/fail-over?name=main",
         ] {
             assert!(html.contains(part), "{part} is missing in {html}");

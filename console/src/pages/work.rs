@@ -1,4 +1,4 @@
-//! How pages tell of jobs: what one is about, how far it is, what came of it. Pure.
+//! Formats jobs for display: subject, progress and result. Pure.
 
 use jiff::Timestamp;
 use tresor_proto::v1;
@@ -8,19 +8,18 @@ use super::vaults::Sign;
 use crate::clock::Clock;
 use crate::words::{many, url};
 
-/// Before that, nobody can tell how fast a job is, seconds.
+/// Seconds that a job must run before its rate is estimated.
 const BEGUN: i64 = 10;
 
-/// How far a job is: bytes of a known total.
 pub(super) struct Progress {
     pub(super) percent: u64,
-    /// `3.4 TiB of 4.1 TiB, 310.0 MiB a second`
+    /// `3.4 TiB of 4.1 TiB, 310.0 MiB/s`
     pub(super) text: String,
-    /// `about 12 min left`; empty: nobody can tell.
+    /// `about 12 min left`; empty if unknown.
     pub(super) left: String,
 }
 
-/// Of a job that runs; none before its total is known.
+/// A running job's progress; none until its total is known.
 pub(super) fn progress(job: &v1::Job, now: Timestamp) -> Option<Progress> {
     if job.state != "running" || job.bytes_total == 0 {
         return None;
@@ -37,7 +36,7 @@ pub(super) fn progress(job: &v1::Job, now: Timestamp) -> Option<Progress> {
     if seconds >= BEGUN && done > 0 {
         let rate = done as f64 / seconds as f64;
         let left = (job.bytes_total - done) as f64 / rate;
-        progress.text = format!("{}, {} a second", progress.text, human::size(rate as u64));
+        progress.text = format!("{}, {}/s", progress.text, human::size(rate as u64));
         progress.left = format!("about {} left", human::age((left as i64).max(60)));
     }
     Some(progress)
@@ -56,7 +55,7 @@ pub(super) fn job_url(job: &v1::Job) -> String {
     url("/job", &[("id", &job.id.to_string())])
 }
 
-/// Where it runs, or writes to; empty: nowhere yet.
+/// Where the job runs, or a restore's target; empty if not assigned yet.
 pub(super) fn place(job: &v1::Job) -> String {
     let last = job.attempts.last().map_or("", |attempt| attempt.worker.as_str());
     match (job.target.as_str(), job.worker.as_str(), last) {
@@ -79,7 +78,7 @@ pub(super) fn sign(job: &v1::Job) -> Sign {
     };
     let word = match job.state.as_str() {
         "queued" => "waiting",
-        "running" if job.cancel_requested => "ending",
+        "running" if job.cancel_requested => "cancelling",
         state => state,
     };
     Sign {
@@ -89,13 +88,13 @@ pub(super) fn sign(job: &v1::Job) -> Sign {
     }
 }
 
-/// What came of it, or why it is not done, as a sentence. An error is whole.
+/// The job's result, stage or full error, as a sentence.
 pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
     let counts = job.counts.unwrap_or_default();
     match (job.state.as_str(), job.kind.as_str()) {
         ("done", "verify") => match job.findings {
-            0 => String::from("nothing is wrong"),
-            findings => format!("{} wrong", many(findings, "thing")),
+            0 => String::from("no errors"),
+            findings => format!("{} found", many(findings, "verify error")),
         },
         ("done", "backup") if counts.bytes_logical > 0 => format!(
             "{} new of {}, {} stored",
@@ -110,7 +109,7 @@ pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
         ),
         ("queued", _) if !job.why.is_empty() => {
             format!(
-                "tries again at {}: {}",
+                "retries at {}: {}",
                 clock.short(&job.not_before),
                 clock.sentence(&job.why)
             )
@@ -120,7 +119,7 @@ pub(super) fn result(job: &v1::Job, clock: &Clock) -> String {
     }
 }
 
-/// How long its last attempt took; empty: it has not ended.
+/// An attempt's duration; empty if it has not ended.
 pub(super) fn took(attempt: Option<&v1::Attempt>) -> String {
     let time = |text: &str| text.parse::<Timestamp>().ok();
     let span = attempt.and_then(|attempt| time(&attempt.started).zip(time(&attempt.ended)));
@@ -166,7 +165,7 @@ pub(super) mod tests {
         let progress = |job: &v1::Job| progress(job, now);
         let known = progress(&job).unwrap();
         assert_eq!(known.percent, 25);
-        assert_eq!(known.text, "25.0 GiB of 100.0 GiB, 256.0 MiB a second");
+        assert_eq!(known.text, "25.0 GiB of 100.0 GiB, 256.0 MiB/s");
         assert_eq!(known.left, "about 5 min left");
         job.bytes_done = 0;
         assert_eq!(progress(&job).unwrap().left, "", "nobody can tell yet");
@@ -195,14 +194,9 @@ pub(super) mod tests {
         };
         for (kind, state, why, said) in [
             ("backup", "done", "", "3.0 GiB new of 61.0 GiB, 1.0 GiB stored"),
-            ("verify", "done", "", "nothing is wrong"),
+            ("verify", "done", "", "no errors"),
             ("backup", "failed", "disk root is gone", "disk root is gone"),
-            (
-                "backup",
-                "queued",
-                "kvm-1 is away",
-                "tries again at 03:20: kvm-1 is away",
-            ),
+            ("backup", "queued", "kvm-1 is away", "retries at 03:20: kvm-1 is away"),
             ("backup", "queued", "", ""),
         ] {
             assert_eq!(result(&job(kind, state, why), &clock), said);
