@@ -16,15 +16,9 @@ pub enum WorkerError {
     #[error(transparent)]
     Storage(#[from] tresor_storage::Error),
     #[error("could not read disk {disk}")]
-    Source {
-        disk: String,
-        source: SourceError,
-    },
+    Source { disk: String, source: SourceError },
     #[error("could not write disk {disk}")]
-    Sink {
-        disk: String,
-        source: SinkError,
-    },
+    Sink { disk: String, source: SinkError },
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error(transparent)]
@@ -33,10 +27,7 @@ pub enum WorkerError {
     #[error(transparent)]
     Component(ComponentError),
     #[error("disk {disk} changed while it was read: {why}")]
-    Changed {
-        disk: String,
-        why: String,
-    },
+    Changed { disk: String, why: String },
     #[error("could not start threads: {0}")]
     Threads(String),
     #[error("interrupted")]

@@ -37,14 +37,9 @@ pub struct Applied {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Membership {
     /// Adds a learner, which becomes a voter as soon as it has caught up.
-    Add {
-        member: MemberId,
-        address: String,
-    },
+    Add { member: MemberId, address: String },
     /// Removes a member permanently.
-    Remove {
-        member: MemberId,
-    },
+    Remove { member: MemberId },
 }
 
 /// One member's status, as the local member sees it.
@@ -88,7 +83,9 @@ pub enum Request {
         ask: Ask,
         answer: oneshot::Sender<Result<Answer, NodeError>>,
     },
-    Standing { answer: oneshot::Sender<Standing> },
+    Standing {
+        answer: oneshot::Sender<Standing>,
+    },
     /// Reads rows from disk, by table and key.
     Rows {
         places: Vec<(u8, Vec<u8>)>,

@@ -24,7 +24,10 @@ pub struct Inbound {
 #[derive(Debug)]
 pub enum SnapshotStep {
     /// The header: Raft's snapshot message.
-    Begin { from: MemberId, message: bytes::Bytes },
+    Begin {
+        from: MemberId,
+        message: bytes::Bytes,
+    },
     Piece(SnapshotPiece),
     /// The counts and the digest. The rows are checked against them, and then handed to Raft.
     End(SnapshotEnd),

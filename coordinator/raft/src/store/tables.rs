@@ -32,7 +32,10 @@ pub enum Op {
         key: Vec<u8>,
         value: Vec<u8>,
     },
-    Delete { family: Family, key: Vec<u8> },
+    Delete {
+        family: Family,
+        key: Vec<u8>,
+    },
     /// Removes all keys from `from` (included) to `to` (excluded).
     DeleteRange {
         family: Family,

@@ -19,21 +19,12 @@ pub enum SinkError {
     #[error("{} does not exist", .0.display())]
     NoFolder(PathBuf),
     #[error("could not {operation} {}: permission denied", path.display())]
-    Denied {
-        operation: &'static str,
-        path: PathBuf,
-    },
+    Denied { operation: &'static str, path: PathBuf },
     /// The file system is read-only, or is mounted read-only in this process's systemd unit or container.
     #[error("could not {operation} {}: the file system is read-only", path.display())]
-    ReadOnly {
-        operation: &'static str,
-        path: PathBuf,
-    },
+    ReadOnly { operation: &'static str, path: PathBuf },
     #[error("could not {operation} {}: no space left", path.display())]
-    Full {
-        operation: &'static str,
-        path: PathBuf,
-    },
+    Full { operation: &'static str, path: PathBuf },
     #[error("{} has too little space: the restore writes {need} bytes there, but only {free} are free", path.display())]
     NoRoom {
         path: PathBuf,
@@ -59,16 +50,9 @@ pub enum SinkError {
     },
     /// The image can be read, but not modified.
     #[error("cannot write to {} in place: {why}", path.display())]
-    NotWritable {
-        path: PathBuf,
-        why: &'static str,
-    },
+    NotWritable { path: PathBuf, why: &'static str },
     #[error("{} has {have} bytes, but the disk has {need}", path.display())]
-    Size {
-        path: PathBuf,
-        have: u64,
-        need: u64,
-    },
+    Size { path: PathBuf, have: u64, need: u64 },
     /// The format cannot hold this disk, or the target cannot have this format.
     #[error("{} cannot have the format {format}: {why}", path.display())]
     Unsupported {
@@ -78,23 +62,14 @@ pub enum SinkError {
     },
     /// The file's extension suggests a format that cannot be written.
     #[error("{} has the name of {what}, which chooses no format; the formats are {}", path.display(), DiskFormat::names())]
-    OtherFormat {
-        path: PathBuf,
-        what: &'static str,
-    },
+    OtherFormat { path: PathBuf, what: &'static str },
     #[error("bytes {offset}+{length} are not inside a disk of {size} bytes")]
-    Range {
-        offset: u64,
-        length: u64,
-        size: u64,
-    },
+    Range { offset: u64, length: u64, size: u64 },
     #[error("{} is finished", .0.display())]
     Finished(PathBuf),
     /// The existing image cannot be opened for writing.
     #[error("could not open the target")]
-    Image {
-        source: Box<SourceError>,
-    },
+    Image { source: Box<SourceError> },
     #[error("could not {operation} {}", path.display())]
     Io {
         operation: &'static str,
@@ -102,10 +77,7 @@ pub enum SinkError {
         source: io::Error,
     },
     #[error("could not write image {}", path.display())]
-    Qemu {
-        path: PathBuf,
-        source: QemuError,
-    },
+    Qemu { path: PathBuf, source: QemuError },
 }
 
 impl SinkError {

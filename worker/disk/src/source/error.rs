@@ -14,21 +14,14 @@ pub enum SourceError {
     #[error("{} does not exist", .0.display())]
     Missing(PathBuf),
     #[error("could not {operation} {}: permission denied", path.display())]
-    Denied {
-        operation: &'static str,
-        path: PathBuf,
-    },
+    Denied { operation: &'static str, path: PathBuf },
     #[error("{} is neither a file nor a block device", .0.display())]
     NotADisk(PathBuf),
     #[error("{} is empty", .0.display())]
     Empty(PathBuf),
     /// Larger than a recipe can describe.
     #[error("{} has {size} bytes, but the largest possible disk has {max}", path.display())]
-    TooLarge {
-        path: PathBuf,
-        size: u64,
-        max: u64,
-    },
+    TooLarge { path: PathBuf, size: u64, max: u64 },
     /// Another process writes to it.
     #[error("{} is in use: {why}", path.display())]
     InUse {
@@ -37,11 +30,7 @@ pub enum SourceError {
         why: Cow<'static, str>,
     },
     #[error("{} now ends at byte {at}, but had {size} bytes when it was opened", path.display())]
-    Shrunk {
-        path: PathBuf,
-        at: u64,
-        size: u64,
-    },
+    Shrunk { path: PathBuf, at: u64, size: u64 },
     #[error("{} is not a valid {format} image: {why}", path.display())]
     Malformed {
         path: PathBuf,
@@ -64,10 +53,7 @@ pub enum SourceError {
     },
     /// No format was declared, and the file's first bytes do not look like a raw disk.
     #[error("{} would be stored as a raw disk, but begins like {likeness}", path.display())]
-    Undeclared {
-        path: PathBuf,
-        likeness: Likeness,
-    },
+    Undeclared { path: PathBuf, likeness: Likeness },
     /// An in-place restore to this disk began, and did not finish.
     #[error("{} is unfinished: a restore of point {point} began to write it at {since}", path.display())]
     Unfinished {
@@ -93,11 +79,7 @@ pub enum SourceError {
         permissible: bool,
     },
     #[error("bytes {offset}+{length} are not inside a disk of {size} bytes")]
-    Range {
-        offset: u64,
-        length: u64,
-        size: u64,
-    },
+    Range { offset: u64, length: u64, size: u64 },
     #[error("could not {operation} {}", path.display())]
     Io {
         operation: &'static str,
@@ -105,10 +87,7 @@ pub enum SourceError {
         source: io::Error,
     },
     #[error("could not read image {}", path.display())]
-    Qemu {
-        path: PathBuf,
-        source: QemuError,
-    },
+    Qemu { path: PathBuf, source: QemuError },
 }
 
 impl SourceError {

@@ -30,10 +30,7 @@ pub enum LiveError {
     #[error(transparent)]
     Room(#[from] TooLittleRoom),
     #[error("could not look at {}, where scratch files go", folder.display())]
-    Scratch {
-        folder: PathBuf,
-        source: io::Error,
-    },
+    Scratch { folder: PathBuf, source: io::Error },
     #[error("the path of {} is too long for a socket in it", .0.display())]
     LongPath(PathBuf),
     /// The guard did not start, refused its orders, or exited.
@@ -45,23 +42,14 @@ pub enum LiveError {
     #[error("the backup did not begin: {0}")]
     NotBegun(String),
     #[error("disk {disk} has an I/O thread, and a backup of such a disk can crash QEMU {version}")]
-    IoThread {
-        disk: String,
-        version: String,
-    },
+    IoThread { disk: String, version: String },
     #[error("could not read disk {disk} of the machine")]
-    Export {
-        disk: String,
-        source: SourceError,
-    },
+    Export { disk: String, source: SourceError },
     #[error("the backup ended early: {0}")]
     Ended(End),
     /// Only QEMU can show a disk as the guest sees it.
     #[error("disk {disk} can be read only while the machine runs: {why}")]
-    OnlyRunning {
-        disk: String,
-        why: String,
-    },
+    OnlyRunning { disk: String, why: String },
     /// A stopped VM was started during its backup, so the data read are inconsistent.
     #[error("the machine was started while its disks were read")]
     Started,
@@ -89,10 +77,7 @@ pub enum LiveError {
     },
     /// Instant recovery: the VM does not start.
     #[error("machine {name} does not start: {why}")]
-    Unstarted {
-        name: String,
-        why: String,
-    },
+    Unstarted { name: String, why: String },
     #[error("a machine that starts at once has qcow2 disks")]
     NotQcow2,
     #[error("{} exists already, and a machine that starts at once gets new disks", .0.display())]
@@ -112,10 +97,7 @@ pub enum LiveError {
     #[error("QEMU does not write all that it has in memory of the disks of machine {0}")]
     Unwritten(String),
     #[error("machine {name} is restored, but it did not start: {why}")]
-    NotStarted {
-        name: String,
-        why: String,
-    },
+    NotStarted { name: String, why: String },
 }
 
 impl From<LiveError> for WorkerError {

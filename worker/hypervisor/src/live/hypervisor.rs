@@ -49,9 +49,7 @@ pub enum Pulled {
 pub enum HypervisorError {
     /// The VM was migrated or removed.
     #[error("machine {machine} is not on this host")]
-    Gone {
-        machine: MachineId,
-    },
+    Gone { machine: MachineId },
     #[error("could not {doing}: {why}")]
     Refused {
         /// The operation, such as `freeze the file systems`.
@@ -59,10 +57,7 @@ pub enum HypervisorError {
         why: String,
     },
     #[error("could not {doing}: there was no answer within {} s", after.as_secs())]
-    Silent {
-        doing: &'static str,
-        after: Duration,
-    },
+    Silent { doing: &'static str, after: Duration },
     /// The client program, such as `virsh`, could not run.
     #[error("could not {doing}")]
     Program {

@@ -112,10 +112,7 @@ pub struct CopyEngine {
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     #[error("{count} points are only in stores that do not answer, among them {first}")]
-    Elsewhere {
-        count: u64,
-        first: PointId,
-    },
+    Elsewhere { count: u64, first: PointId },
     #[error("store {0} does not answer")]
     Silent(String),
     #[error("nothing of the vault is left in {0}")]

@@ -75,19 +75,11 @@ pub enum ControlError {
     },
     /// A store lacks a pack that it had. It is not trusted until it has been resynced with the other stores.
     #[error("store {store} of the vault lacks pack {pack}, which it had; somebody has set it back")]
-    SetBack {
-        store: u16,
-        pack: PackId,
-    },
+    SetBack { store: u16, pack: PackId },
     #[error("{holder} is using this home")]
-    Busy {
-        holder: String,
-    },
+    Busy { holder: String },
     #[error("home {home} was copied or moved; it claimed the vault at {was}")]
-    Copied {
-        home: String,
-        was: String,
-    },
+    Copied { home: String, was: String },
     #[error("session {0} is not open for writing")]
     Closed(SessionId),
     /// An I/O error on a file of the home.
@@ -100,10 +92,7 @@ pub enum ControlError {
     },
     /// A file of the home is corrupt.
     #[error("{path}: {why}")]
-    Damaged {
-        path: String,
-        why: String,
-    },
+    Damaged { path: String, why: String },
     /// The cluster's refusal is final.
     #[error("the cluster refused: {why}")]
     Refused {
@@ -120,10 +109,7 @@ pub enum ControlError {
     Unanswered(String),
     /// The point is not committed here, but the vault's new holder may rely on it. So its manifest stays.
     #[error("{holder} took the vault over at {since}, and now owns the point")]
-    Left {
-        holder: String,
-        since: String,
-    },
+    Left { holder: String, since: String },
     #[error("the lease does not allow that: {0}")]
     NotLeased(String),
     #[error(transparent)]

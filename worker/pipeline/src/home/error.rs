@@ -13,10 +13,7 @@ pub enum HomeError {
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error("could not open vault {vault} for writing")]
-    NotWritable {
-        vault: String,
-        source: Box<ControlError>,
-    },
+    NotWritable { vault: String, source: Box<ControlError> },
     /// This home knows the vault but has no claim on it.
     #[error("{holder} writes to vault {vault}, so this home cannot")]
     NotClaimed {
