@@ -128,9 +128,11 @@ impl UnaryService<Bytes> for Call {
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         let Self(played, method) = self;
         let asked = (method.clone(), request.into_inner());
+        let exact = format!("{method} {:?}", asked.1.as_ref());
         played.asked.lock().expect("no test panics with it").push(asked);
         let answers = played.answers.lock().expect("no test panics with it");
-        let answer = answers.get(method).cloned().unwrap_or_else(|| Ok(Bytes::new()));
+        let answer = answers.get(&exact).or(answers.get(method));
+        let answer = answer.cloned().unwrap_or_else(|| Ok(Bytes::new()));
         ready(answer.map(Response::new))
     }
 }
@@ -181,6 +183,11 @@ impl Cluster {
     /// `method`: such as `ListItems`.
     pub(crate) fn answers(self, method: &str, answer: &impl Message) -> Self {
         self.set(method, Ok(answer.encode_to_vec().into()))
+    }
+
+    /// The answer to exactly this request.
+    pub(crate) fn answers_to(self, method: &str, request: &impl Message, answer: &impl Message) -> Self {
+        self.answers(&format!("{method} {:?}", request.encode_to_vec()), answer)
     }
 
     pub(crate) fn refuses(self, method: &str, kind: Kind, message: &str) -> Self {

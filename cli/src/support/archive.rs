@@ -1,14 +1,12 @@
-//! A tar archive of small files in memory: POSIX.1-1988 (ustar), section 10.1.1. Pure.
+//! A tar archive of small files in memory.
 
-/// Size of a header. All other sizes are multiples of it.
-const BLOCK: usize = 512;
 const NAME_MAX: usize = 100;
 
 pub(crate) struct Archive {
     folder: String,
     /// The date of all files, in seconds since 1970.
     made: i64,
-    bytes: Vec<u8>,
+    builder: tar::Builder<Vec<u8>>,
 }
 
 impl Archive {
@@ -17,7 +15,7 @@ impl Archive {
         Self {
             folder: folder.to_owned(),
             made,
-            bytes: Vec::new(),
+            builder: tar::Builder::new(Vec::new()),
         }
     }
 
@@ -34,29 +32,18 @@ impl Archive {
         let name = name.replace("..", "__");
         let path = format!("{}/{}", self.folder, name.trim_start_matches('/'));
         let path = &path[..path.len().min(NAME_MAX)];
-        let mut header = [0_u8; BLOCK];
-        let mut put = |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
-        put(0, path);
-        put(100, "0000600");
-        put(108, "0000000");
-        put(116, "0000000");
-        put(124, &format!("{:011o}", contents.len()));
-        put(136, &format!("{:011o}", self.made.max(0)));
-        put(148, "        ");
-        put(156, "0");
-        put(257, "ustar\u{0}00");
-        let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
-        header[148..156].copy_from_slice(format!("{sum:06o}\u{0} ").as_bytes());
-        self.bytes.extend_from_slice(&header);
-        self.bytes.extend_from_slice(contents);
-        let end = self.bytes.len().next_multiple_of(BLOCK);
-        self.bytes.resize(end, 0);
+        let mut header = tar::Header::new_ustar();
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(contents.len() as u64);
+        header.set_mtime(self.made.max(0).cast_unsigned());
+        let added = self.builder.append_data(&mut header, path, contents);
+        added.expect("the path is short and relative, and memory takes everything");
     }
 
-    /// The archive's bytes, with the two empty blocks at its end.
-    pub(crate) fn finish(mut self) -> Vec<u8> {
-        self.bytes.resize(self.bytes.len() + 2 * BLOCK, 0);
-        self.bytes
+    pub(crate) fn finish(self) -> Vec<u8> {
+        self.builder.into_inner().expect("memory takes everything")
     }
 }
 

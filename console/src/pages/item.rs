@@ -211,6 +211,7 @@ fn line(points: &[v1::Point], jobs: &[v1::Job], chosen: &str, is_safe: bool, ask
 
 fn alarm(item: &v1::Item, standing: Standing, because: &[String], ask: &Ask) -> Option<Alarm> {
     let title = match standing {
+        Standing::Damaged => "Not safe: its newest point is damaged",
         Standing::Failing => "Not safe: its last backup failed",
         Standing::Late => "Not safe: its backup is late",
         Standing::Never => "Not safe: it has never been backed up",
@@ -220,7 +221,7 @@ fn alarm(item: &v1::Item, standing: Standing, because: &[String], ask: &Ask) -> 
     let newest = item.newest_time.parse::<Timestamp>().ok();
     let lost = newest
         .map(|newest| ask.now.duration_since(newest))
-        .filter(SignedDuration::is_positive);
+        .filter(|lost| lost.is_positive() && standing != Standing::Damaged);
     Some(Alarm {
         icon: standing.icon(),
         title,

@@ -337,4 +337,7 @@ pub(crate) async fn show(ask: Ask) -> Result<Reply, Trouble> {
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
+mod fleet_tests;
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests;

@@ -4,11 +4,15 @@
 //! Read [`Backend`], then `open` (from a URL to a store), `file` and `object` (the real stores). `remote`, `renewal`, `answer` and `tls` are
 //! parts of `object`. The wrappers are `metered`, `flight` and `retry`, and `copies` combines several stores. `relay` reads a store through
 //! other processes. Each store applies the limits of jobs ([`crate::throttle`]) in its own way: `file`, `transport`, `paced`.
-//! [`faulty`], [`forgetful`], [`far`] and [`conformance`] are for tests, also in other crates.
+//! The feature `testing` adds `faulty`, `forgetful`, `far` and `conformance`.
 
+#[cfg(any(test, feature = "testing"))]
 pub mod conformance;
+#[cfg(any(test, feature = "testing"))]
 pub mod far;
+#[cfg(any(test, feature = "testing"))]
 pub mod faulty;
+#[cfg(any(test, feature = "testing"))]
 pub mod forgetful;
 
 mod answer;

@@ -1,6 +1,5 @@
 //! A small seeded random generator, for retry jitter and fault injection. It is predictable, so never use it for security.
 
-/// SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
 #[derive(Debug, Clone)]
 pub(crate) struct Random(u64);
 
@@ -16,10 +15,7 @@ impl Random {
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        tresor_vocabulary::splitmix::next(&mut self.0)
     }
 
     /// A number below `bound`, which is not 0.
@@ -27,6 +23,7 @@ impl Random {
         scale(self.next(), bound)
     }
 
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn chance(&mut self, probability: f64) -> bool {
         // A float has 53 bits of precision.
         ((self.next() >> 11) as f64) < probability * (1_u64 << 53) as f64

@@ -532,7 +532,7 @@ async fn check_pack(
     let (id, vault): (_, Option<Arc<Vault>>) = (target.id, target.vault.clone());
     // Hashing and opening a pack takes tens of milliseconds.
     let examine = move || examine(id, pack, &bytes, depth, vault.as_deref(), listed.as_deref());
-    finished(tokio::task::spawn_blocking(examine).await).unwrap_or_else(|| Ok(Verdict::default()))
+    finished(tokio::task::spawn_blocking(examine).await).ok_or(crate::vault::VaultError::Stopped)?
 }
 
 async fn read_pack(backend: &dyn Backend, pack: PackId, length: u64) -> Result<BytesMut> {

@@ -10,11 +10,11 @@ use super::{NbdErrno, NbdError};
 /// First word of a server's greeting, `NBDMAGIC`.
 const GREETING: u64 = 0x4e42_444d_4147_4943;
 /// Second word of the greeting and first of every option, `IHAVEOPT`.
-const OPTION: u64 = 0x4948_4156_454f_5054;
-const OPTION_REPLY: u64 = 0x0003_e889_0455_65a9;
-const REQUEST: u32 = 0x2560_9513;
-const SIMPLE_REPLY: u32 = 0x6744_6698;
-const STRUCTURED_REPLY: u32 = 0x668e_33ef;
+pub(super) const OPTION: u64 = 0x4948_4156_454f_5054;
+pub(super) const OPTION_REPLY: u64 = 0x0003_e889_0455_65a9;
+pub(super) const REQUEST: u32 = 0x2560_9513;
+pub(super) const SIMPLE_REPLY: u32 = 0x6744_6698;
+pub(super) const STRUCTURED_REPLY: u32 = 0x668e_33ef;
 
 /// Bytes of a greeting, with the handshake flags.
 pub(super) const GREETING_LENGTH: usize = 18;

@@ -97,6 +97,17 @@ async fn an_item_that_is_not_safe_says_why_and_what_would_be_lost() {
 }
 
 #[tokio::test]
+async fn a_damaged_item_is_not_safe_and_its_newest_point_is_not_offered() {
+    let item = v1::Item {
+        newest_time: String::from("2026-12-20T21:30:00Z"),
+        ..Default::default()
+    };
+    let because = [String::from("Its newest point is damaged.")];
+    let alarm = alarm(&item, Standing::Damaged, &because, &cluster("web").ask("")).unwrap();
+    assert!(alarm.title.starts_with("Not safe") && alarm.way_out.is_empty());
+}
+
+#[tokio::test]
 async fn another_point_can_be_chosen_and_all_are_in_a_table() {
     let cluster = cluster("web");
     let page = html(&cluster, "name=web&point=b2").await;

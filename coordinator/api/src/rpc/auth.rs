@@ -19,10 +19,11 @@ use tonic::{Code, Status};
 use tresor_proto::tls::{PeerCertificate, PeerError, PeerInfo, Revocations, Role as NodeRole};
 use tresor_proto::v1::ErrorInfo;
 use tresor_vocabulary::ids::{MemberId, TokenId, WorkerId};
+use tresor_vocabulary::login_throttle::ClientNetwork;
 
 use super::caller::Caller;
 use super::forward;
-use super::login_throttle::{Guesses, Place};
+use super::login_throttle::Guesses;
 use super::metrics::Denied;
 use super::permissions::{Access, LOCAL};
 use crate::node::{Handle, NodeError};
@@ -432,7 +433,7 @@ impl Auth {
     }
 
     /// Refuses to look at what comes from where too much failed lately.
-    pub(crate) fn check_guesses(&self, place: Option<Place>, token: Option<TokenId>) -> Result<(), TurnedAway> {
+    pub(crate) fn check_guesses(&self, place: Option<ClientNetwork>, token: Option<TokenId>) -> Result<(), TurnedAway> {
         let Some(place) = place else {
             return Ok(());
         };
@@ -471,10 +472,10 @@ fn is_own_renewal(access: Access, certificate: &PeerCertificate, names_caller: b
 
 /// The place for counting a caller's failures. None for the local user, and for coordinators, which pass on the
 /// failures of others. An expired certificate makes nobody a node.
-pub(crate) fn place(peer: &PeerInfo) -> Option<Place> {
+pub(crate) fn place(peer: &PeerInfo) -> Option<ClientNetwork> {
     match peer {
         PeerInfo::Remote { address, .. } if !peer.is_node(jiff::Timestamp::now().as_second()) => {
-            Some(Place::of(address.ip()))
+            Some(ClientNetwork::of(address.ip()))
         }
         _ => None,
     }

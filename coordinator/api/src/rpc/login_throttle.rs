@@ -1,111 +1,59 @@
-//! Counts failed tokens by address. An address with many failures is ignored for a while.
+//! Throttles failed tokens by client address.
 //!
 //! A token has 256 random bits, so nobody can guess one. This only keeps the attempts from filling the log and the cores. People
-//! behind one gateway share an address. So a token that worked from an address lately goes on working there, whatever others do.
+//! behind one gateway share an address. So a token that recently worked from an address keeps working there, whatever others do.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use tresor_vocabulary::ids::TokenId;
+use tresor_vocabulary::login_throttle::{ClientNetwork, Failures, note};
 
-/// Failures that are free: somebody pastes the wrong token a few times.
+/// Failures without a wait: somebody may paste the wrong token a few times.
 const FREE: u64 = 10;
-/// How long one failure weighs, milliseconds: from then on ten a minute are looked at.
+/// After those, ten tokens a minute are checked.
 const WEIGHT_MS: u64 = 6_000;
-/// Addresses that are remembered. An entry has about 50 bytes.
-const PLACES_MAX: usize = 4096;
-/// Pairs of an address and a token that was good there.
-const GOOD_MAX: usize = 4096;
-/// How long such a pair counts, milliseconds: a day, so that who works here every day is never locked out.
+/// How long a good token is remembered: a day, so that daily users are never locked out.
 const GOOD_MS: u64 = 24 * 3600 * 1000;
-/// How old a pair must be to be written again, in milliseconds. So most requests write nothing.
-const GOOD_STEP_MS: u64 = 60_000;
 
-/// The caller's place: an IPv4 address, or the network of an IPv6 address, because one machine has as many of those as it likes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place(IpAddr);
-
-impl Place {
-    pub(crate) fn of(address: IpAddr) -> Self {
-        match address.to_canonical() {
-            IpAddr::V6(v6) => Self(IpAddr::V6((v6.to_bits() & !u128::from(u64::MAX)).into())),
-            v4 => Self(v4),
-        }
-    }
-}
-
-/// What is known of failures. Times are milliseconds of a monotonic clock.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Guesses {
-    /// Until when the failures of a place weigh, one after another.
-    spent: BTreeMap<Place, u64>,
-    /// When a token was good from a place.
-    good: BTreeMap<(Place, TokenId), u64>,
+    failures: Failures<FREE, WEIGHT_MS>,
+    /// When a token last worked from a network.
+    good: BTreeMap<(ClientNetwork, TokenId), u64>,
 }
 
 impl Guesses {
-    /// How long a place has to wait before its token is checked, in milliseconds. None if it need not wait.
-    pub(crate) fn wait(&self, place: Place, now: u64) -> Option<u64> {
-        let until = self.spent.get(&place)?.saturating_sub(FREE * WEIGHT_MS);
-        until.checked_sub(now).filter(|wait| *wait > 0)
+    pub(crate) fn wait(&self, network: ClientNetwork, now: u64) -> Option<u64> {
+        self.failures.wait(network, now)
     }
 
-    /// Whether this token was good from this place lately.
-    pub(crate) fn is_known(&self, place: Place, token: TokenId, now: u64) -> bool {
-        self.good
-            .get(&(place, token))
-            .is_some_and(|at| now.saturating_sub(*at) < GOOD_MS)
+    pub(crate) fn is_known(&self, network: ClientNetwork, token: TokenId, now: u64) -> bool {
+        let worked = self.good.get(&(network, token));
+        worked.is_some_and(|at| now.saturating_sub(*at) < GOOD_MS)
     }
 
-    pub(crate) fn failed(&mut self, place: Place, now: u64) {
-        if self.spent.len() >= PLACES_MAX && !self.spent.contains_key(&place) {
-            self.spent.retain(|_, until| *until > now);
-            // Somebody with many addresses pushes out the failures of others. That gains no more than the addresses themselves.
-            while self.spent.len() >= PLACES_MAX {
-                let least = self
-                    .spent
-                    .iter()
-                    .min_by_key(|(_, until)| **until)
-                    .map(|(place, _)| *place);
-                let Some(least) = least else { break };
-                self.spent.remove(&least);
-            }
-        }
-        let until = self.spent.entry(place).or_default();
-        // Nobody is ignored for longer than the free tries take to return.
-        *until = ((*until).max(now) + WEIGHT_MS).min(now + 2 * FREE * WEIGHT_MS);
+    pub(crate) fn failed(&mut self, network: ClientNetwork, now: u64) {
+        self.failures.failed(network, now);
     }
 
-    pub(crate) fn succeeded(&mut self, place: Place, token: TokenId, now: u64) {
-        let key = (place, token);
-        if self
-            .good
-            .get(&key)
-            .is_some_and(|at| now.saturating_sub(*at) < GOOD_STEP_MS)
-        {
-            return;
-        }
-        if self.good.len() >= GOOD_MAX && !self.good.contains_key(&key) {
-            self.good.retain(|_, at| now.saturating_sub(*at) < GOOD_MS);
-            while self.good.len() >= GOOD_MAX {
-                let oldest = self.good.iter().min_by_key(|(_, at)| **at).map(|(key, _)| *key);
-                let Some(oldest) = oldest else { break };
-                self.good.remove(&oldest);
-            }
-        }
-        self.good.insert(key, now);
+    pub(crate) fn succeeded(&mut self, network: ClientNetwork, token: TokenId, now: u64) {
+        note(&mut self.good, (network, token), now);
     }
 }
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 mod tests {
+    use std::net::IpAddr;
+
+    use tresor_vocabulary::login_throttle::TRACKED_MAX;
+
     use super::*;
 
     const TOKEN: TokenId = TokenId([1; 16]);
 
-    fn place(text: &str) -> Place {
-        Place::of(text.parse().unwrap())
+    fn place(text: &str) -> ClientNetwork {
+        ClientNetwork::of(text.parse().unwrap())
     }
 
     #[test]
@@ -171,14 +119,14 @@ mod tests {
     #[test]
     fn both_tables_are_bounded_and_keep_the_newest() {
         let mut guesses = Guesses::default();
-        for n in 0..2 * u32::try_from(PLACES_MAX).unwrap() {
-            let place = Place::of(IpAddr::V4(n.into()));
+        for n in 0..2 * u32::try_from(TRACKED_MAX).unwrap() {
+            let place = ClientNetwork::of(IpAddr::V4(n.into()));
             guesses.failed(place, u64::from(n));
             guesses.succeeded(place, TOKEN, u64::from(n));
         }
-        assert_eq!(guesses.spent.len(), PLACES_MAX);
-        assert_eq!(guesses.good.len(), GOOD_MAX);
-        let last = Place::of(IpAddr::V4((2 * u32::try_from(PLACES_MAX).unwrap() - 1).into()));
-        assert!(guesses.spent.contains_key(&last) && guesses.is_known(last, TOKEN, 10_000));
+        assert_eq!(guesses.failures.drained_at.len(), TRACKED_MAX);
+        assert_eq!(guesses.good.len(), TRACKED_MAX);
+        let last = ClientNetwork::of(IpAddr::V4((2 * u32::try_from(TRACKED_MAX).unwrap() - 1).into()));
+        assert!(guesses.failures.drained_at.contains_key(&last) && guesses.is_known(last, TOKEN, 10_000));
     }
 }

@@ -7,7 +7,7 @@
 //!     Memory   in memory, losing what was not synced when it is told to crash          (memory)
 //!     Faulty   around another, failing on purpose                                      (faulty)
 //! ```
-//! All rules are above the interface to the disk. So simulations on [`memory::Memory`] run the same code as real disks.
+//! All rules are above the interface to the disk. So simulations on `memory::Memory` run the same code as real disks.
 //!
 //! These invariants hold at any moment and after any crash, in memory and on disk:
 //! 1. `compacted ≤ applied ≤ commit ≤ last`, and the log has every entry after `compacted` up to `last`.
@@ -27,6 +27,7 @@ mod error;
 pub mod faulty;
 mod incoming;
 mod log;
+#[cfg(any(test, feature = "testing"))]
 pub mod memory;
 mod open;
 mod outgoing;

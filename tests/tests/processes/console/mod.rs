@@ -98,18 +98,6 @@ fn prove(browser: &mut Browser, wanted: &[&str]) {
     }
 }
 
-/// Keeps a picture of the documentation, with `TRESOR_UPDATE_DOCS=1`.
-fn keep_picture(name: &str, picture: &[u8]) {
-    let path = format!("{}/../docs/images/{name}.png", env!("CARGO_MANIFEST_DIR"));
-    if std::env::var_os("TRESOR_UPDATE_DOCS").is_some() {
-        std::fs::write(&path, picture).unwrap();
-    }
-    assert!(
-        Path::new(&path).is_file(),
-        "{path} is missing: run this test with TRESOR_UPDATE_DOCS=1"
-    );
-}
-
 /// The address of the first thing in a list.
 fn first_of(browser: &mut Browser, console: &Console, list: &str) -> String {
     browser.open(&console.at(list));

@@ -2,7 +2,7 @@
 
 use tresor_tests::browser::Browser;
 
-use super::{Console, assert_usable, first_of, keep_picture, protect, prove, routes};
+use super::{Console, assert_usable, first_of, protect, prove, routes};
 use crate::processes::cluster::{Cluster, Pace};
 use crate::processes::program::until;
 
@@ -102,9 +102,6 @@ fn long_a_dead_hosts_items_come_back_elsewhere_by_clicks() {
     let second = format!("file://{}", cluster.text("second"));
     cluster.verb(&["vault", "store", "add", "main", &second, "--yes"]);
     every_page_can_be_used(&mut browser, &console);
-    // The picture on the first page of the documentation.
-    browser.open(&console.at("/"));
-    keep_picture("console-overview", &browser.picture());
 }
 
 /// Looks at all pages. Those with files have a story of their own.

@@ -4,22 +4,17 @@
 
 use bytes::{Buf as _, Bytes};
 
+pub(super) use crate::wire::REQUEST_LENGTH;
+use crate::wire::{OPTION, OPTION_REPLY, REQUEST, SIMPLE_REPLY, STRING_MAX, STRUCTURED_REPLY};
+
 /// `NBDMAGIC`, `IHAVEOPT`, and the flags `FIXED_NEWSTYLE` and `NO_ZEROES`.
 pub(super) const GREETING: &[u8; 18] = b"NBDMAGICIHAVEOPT\0\x03";
-const OPTION: u64 = 0x4948_4156_454f_5054;
-const OPTION_REPLY: u64 = 0x0003_e889_0455_65a9;
-const REQUEST: u32 = 0x2560_9513;
-const SIMPLE_REPLY: u32 = 0x6744_6698;
-const STRUCTURED_REPLY: u32 = 0x668e_33ef;
 
 pub(super) const CLIENT_FLAGS_LENGTH: usize = 4;
 pub(super) const OPTION_LENGTH: usize = 16;
-pub(super) const REQUEST_LENGTH: usize = 28;
 
 /// Longest data of an option: a name of 4 KiB, and some queries.
 pub(super) const OPTION_DATA_MAX: u32 = 64 << 10;
-/// Longest string of the protocol.
-const STRING_MAX: usize = 4096;
 /// Largest read, and the largest write whose payload this server discards.
 pub(super) const BLOCK_MAX: u32 = 32 << 20;
 /// Most extents in one reply. A client asks again for the rest.
