@@ -30,7 +30,7 @@ impl<T> Listed<T> {
 
     /// How many rows to ask for next. One row more than wanted shows whether there are more.
     fn page_size(&self, most: Option<usize>) -> u32 {
-        let wanted = most.map_or(PAGE, |most| (most + 1).saturating_sub(self.rows.len()).min(PAGE));
+        let wanted = most.map_or(PAGE, |most| most.saturating_add(1).saturating_sub(self.rows.len()).min(PAGE));
         u32::try_from(wanted).expect("a page has at most 1000 rows")
     }
 
