@@ -1,4 +1,4 @@
-//! What every verb works with: settings, the two streams, and the ways to a vault.
+//! The context of every command: settings, output streams, and access to vaults and clusters.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -24,13 +24,13 @@ use crate::unlock::Secrets;
 pub struct App {
     pub settings: Settings,
     pub screen: Screen,
-    /// When the call began.
+    /// The start time of the command.
     pub now: Timestamp,
     pub stores: StoreTables,
     /// Limits what this process itself writes to disks.
     pub disks: Arc<Throttle>,
     pub secrets: Secrets,
-    /// Stores that the command line names.
+    /// The values of `--store`.
     given: Vec<String>,
     node: Mutex<Option<Arc<Seat>>>,
 }
@@ -51,14 +51,13 @@ impl App {
         }
     }
 
-    /// Opens the home, and makes its folder if needed. `verb` tells other processes what this one does.
+    /// Opens the home, and creates its directory if needed. `verb` names this command to other processes.
     pub fn home(&self, verb: &str) -> Result<Home, CliError> {
         let path = &self.settings.home.value;
         Home::open(path, verb).doing(|| format!("could not open home {}", path.display()))
     }
 
-    /// The cluster that the settings name, or the node of this home if the verb entered it. With `--store` there is
-    /// none. It is an error if the command line names both.
+    /// The configured cluster, or this home's node if the command is attached to it. `None` with `--store`; an error with both options.
     pub fn cluster(&self) -> Result<Option<Cluster>, CliError> {
         if self.given.is_empty() {
             return self.cluster_with_store();
@@ -81,7 +80,7 @@ impl App {
             Target::Named(name) => {
                 Kept::load(home, name)?.ok_or_else(|| ClusterError::NotKept { cluster: name.clone() })?
             }
-            // The person named these addresses, so use them even if the login knows newer ones.
+            // The user named these addresses, so use them even if the login knows newer ones.
             Target::Members(addresses) => Kept {
                 addresses: addresses.clone(),
                 given: addresses.clone(),
@@ -92,17 +91,17 @@ impl App {
         Ok(Some(cluster.keeping(home, kept, self.now)))
     }
 
-    /// From now on the verb works with the node of its home.
+    /// Attaches the command to the node of its home.
     pub fn enter(&self, seat: Seat) {
         *self.node.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(seat));
     }
 
-    /// From now on the verb works without the node. Returns the seat that it had there.
+    /// Detaches the command from the node, and returns its handle.
     pub fn leave_node(&self) -> Option<Arc<Seat>> {
         self.node.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    /// This process's seat at the node of its home, if the verb entered the node.
+    /// The handle of this home's node, if the command is attached to it.
     pub fn seat(&self) -> Option<Arc<Seat>> {
         self.node.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -116,12 +115,12 @@ impl App {
         Some(Cluster::of_home(self.seat()?, patience, &self.screen))
     }
 
-    /// Whether this process runs the node of its home, only for this verb. Jobs that it does not wait for stop when it ends.
+    /// Whether this process runs the home's node for this command only. Jobs that the command does not wait for stop when it exits.
     pub fn is_node(&self) -> bool {
         matches!(self.access(), Some(Access::Host { .. }))
     }
 
-    /// Whether the node of this home runs for one command only, this one or another. Then nobody tries a failed job again.
+    /// Whether the home's node runs for one command only, this one or another. Such a node does not retry failed jobs.
     pub fn is_node_brief(&self) -> bool {
         matches!(
             self.access(),
@@ -129,12 +128,12 @@ impl App {
         )
     }
 
-    /// Whether the node of this home can use a vault only while this command runs.
+    /// Whether this command lends the node a vault key. The node can use that vault only while the command runs.
     pub fn lends_keys(&self) -> bool {
         self.seat().is_some_and(|seat| !seat.lent().is_empty())
     }
 
-    /// Remembers that the verb waits for this job of its home's node.
+    /// Records that the command waits for this job of the home's node.
     pub fn awaits(&self, job: u64) {
         if let Some(seat) = self.seat() {
             seat.awaits(job);
@@ -146,7 +145,6 @@ impl App {
         matches!(self.access(), Some(Access::Host { began, .. }) if job <= began)
     }
 
-    /// The cluster, for a verb that cannot work without one.
     pub fn need_cluster(&self, verb: &'static str) -> Result<Cluster, CliError> {
         match self.cluster()? {
             Some(cluster) => Ok(cluster),
@@ -157,10 +155,8 @@ impl App {
         }
     }
 
-    /// As [`Self::need_cluster`], for a list. Returns none for a new home: its list is empty until it has a node.
-    ///
-    /// # Errors
-    /// As [`Self::need_cluster`], if the person may mean something else than this home: there is a login, or a vault that no node manages.
+    /// As [`Self::need_cluster`], for list commands. Returns `None` for a new home, whose lists are empty until it has a node.
+    /// Fails if the user may mean something other than this home: there is a login, or a vault that no node manages.
     pub fn cluster_to_list(&self, verb: &'static str) -> Result<Option<Cluster>, CliError> {
         let home = &self.settings.home.value;
         let is_new = || -> Result<bool, CliError> {
@@ -181,7 +177,7 @@ impl App {
         ClusterError::NoneChosen { verb, logins }.into()
     }
 
-    /// Refuses an option that needs a cluster. Without one no job can go on alone, and there are no workers to choose from.
+    /// Rejects an option that needs a cluster. Without a cluster, no job can run detached, and there are no workers to choose from.
     pub fn refuse(&self, is_given: bool, option: &'static str) -> Result<(), CliError> {
         match is_given {
             true => Err(self.none_chosen(option)),
@@ -210,7 +206,7 @@ impl App {
         }
     }
 
-    /// The vault in which to look for an item by name. Several vaults of a home may have the same item, so there the answer always names one.
+    /// The vault in which to look up an item by name. Several vaults of a home may have the same item, so a home always names one.
     pub fn meant_vault(&self, cluster: &Cluster) -> Result<String, CliError> {
         if !cluster.is_of_home() {
             return Ok(self.cluster_vault(None));
@@ -218,12 +214,12 @@ impl App {
         Ok(self.chosen_vault(&self.home("node")?, None)?.unwrap_or_default())
     }
 
-    /// The store that the command line names; the first of several.
+    /// The first `--store`.
     pub fn store(&self) -> Option<&str> {
         self.given.first().map(String::as_str)
     }
 
-    /// Further stores, for a new vault.
+    /// The other values of `--store`, for a new vault.
     pub fn more_stores(&self) -> &[String] {
         self.given.get(1..).unwrap_or_default()
     }
@@ -255,7 +251,7 @@ impl App {
         self.open(verb, given, false).await
     }
 
-    /// As [`Self::open_for_reading`], in one store alone: what is damaged there does not come from another one.
+    /// As [`Self::open_for_reading`], but from a single store: damaged objects are not read from a replica.
     pub async fn open_alone(&self, verb: &str, given: Option<&str>) -> Result<OpenVault, CliError> {
         self.open(verb, given, true).await
     }
@@ -325,7 +321,7 @@ impl App {
         Ok(points)
     }
 
-    /// Finds the point that a text names. Times without a zone are in this machine's zone.
+    /// Finds the point that `text` names. Times without a zone are in this host's zone.
     pub fn resolve<'a>(&self, points: &'a Points, text: &str) -> Result<&'a KnownPoint, CliError> {
         Ok(resolve_point(&points.points, text, &TimeZone::system())?)
     }

@@ -1,14 +1,11 @@
-//! Asks a person before a command does something that cannot be undone, or that they should read about first.
+//! Confirmation prompts for actions that cannot be undone, or that the user should read about first.
 
 use std::io::{self, Write as _};
 
 use crate::error::CliError;
 use crate::screen::Screen;
 
-/// Asks a question that needs yes or no. `yes` answers it in advance.
-///
-/// # Errors
-/// [`CliError::Usage`] if the answer is no, or if nobody can answer.
+/// Asks a yes/no question, unless `yes` is set. Fails with [`CliError::Usage`] if the answer is no, or if there is no terminal.
 pub fn confirm(screen: &Screen, yes: bool, question: &str) -> Result<(), CliError> {
     if yes {
         return Ok(());
@@ -38,7 +35,6 @@ pub fn ask(prompt: &str) -> Result<String, CliError> {
     Ok(line.trim().to_owned())
 }
 
-/// Whether a line means yes. Everything else means no, also an empty line.
 fn is_yes(line: &str) -> bool {
     matches!(line.to_ascii_lowercase().as_str(), "y" | "yes")
 }

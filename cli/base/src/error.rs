@@ -1,4 +1,4 @@
-//! The program's errors. Each names what the program was doing and the causes, and has a kind for the caller.
+//! The program's errors. Each names the failed operation and its causes, and has a kind for the caller.
 
 pub mod cluster;
 
@@ -21,7 +21,7 @@ use crate::exit::Failure;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// A mistake in the command line, and what helps.
+    /// A mistake in the command line, with an optional hint.
     #[error("{0}")]
     Usage(String, Option<String>),
     #[error("{}", problems.join("; "))]
@@ -32,28 +32,26 @@ pub enum CliError {
     Worker(WorkerError),
     #[error(transparent)]
     Home(#[from] HomeError),
-    /// Who decides.
     #[error(transparent)]
     Control(#[from] ControlError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// An error of the system about a file: what the program was doing (`read`, `create`, …), and with which file.
+    /// An I/O error, with the operation (`read`, `create`, …) and the path.
     #[error("could not {} {}", .0, .1.display())]
     File(&'static str, PathBuf, #[source] std::io::Error),
-    /// An error of a cluster's process, such as `could not found the cluster`, and what helps.
+    /// An error of a cluster's process, such as `could not found the cluster`, with an optional hint.
     #[error("{0}")]
     Process(
         String,
         Option<&'static str>,
         #[source] Box<dyn std::error::Error + Send + Sync>,
     ),
-    /// The cluster has removed this coordinator.
     #[error("this coordinator was removed from its cluster and has ended")]
     Removed,
     /// A part of a recovery point (`point …`) is missing or damaged.
     #[error("part of {0} is missing or damaged")]
     Damage(String, #[source] Box<CliError>),
-    /// What the program was doing when the error happened: `could not back up web-03`.
+    /// Adds the failed operation as context: `could not back up web-03`.
     #[error("{0}")]
     While(String, #[source] Box<CliError>),
     #[error("interrupted")]
@@ -69,7 +67,7 @@ impl CliError {
         Self::Usage(message.into(), Some(hint.into()))
     }
 
-    /// Names the file of a system error: `map_err(CliError::file("read", path))`.
+    /// Adds the operation and path to an I/O error: `map_err(CliError::file("read", path))`.
     pub fn file(doing: &'static str, path: &(impl AsRef<Path> + ?Sized)) -> impl Fn(std::io::Error) -> Self + Copy {
         move |source| Self::File(doing, path.as_ref().to_owned(), source)
     }
@@ -104,20 +102,20 @@ impl CliError {
         let mut text = self.to_string();
         for cause in sources(self).skip(1) {
             let more = cause.to_string();
-            // Some errors repeat the words of their cause.
+            // Some errors repeat the message of their cause.
             if !text.ends_with(&more) {
                 text.push_str(": ");
                 text.push_str(&more);
             }
         }
-        // Texts of stores and tools may contain line breaks and control characters.
+        // Messages from stores and tools may contain line breaks and control characters.
         text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
     }
 }
 
 fn failure_of_storage(error: &tresor_storage::Error) -> Failure {
     match error {
-        // The index's database is a file of this machine.
+        // The index database is a local file.
         tresor_storage::Error::Index(error) => Failure::Machine(error.kind()),
         tresor_storage::Error::While(_, source) => failure_of_storage(source),
         error => Failure::Vault(error.kind()),

@@ -4,19 +4,18 @@ use tresor_vocabulary::failure::Kind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
-    /// What was asked for is done.
     Done = 0,
-    /// It failed for a reason that no other code names.
+    /// A failure that no other code covers.
     Failed = 1,
     /// The command line or the configuration is wrong.
     Usage = 2,
-    /// Stored bytes are missing or are not what was written.
+    /// Stored data is missing or corrupt.
     Damage = 3,
-    /// A thing that was named is not there.
+    /// An object that the user named does not exist.
     NotFound = 4,
     /// No permission, or the wrong key.
     Denied = 5,
-    /// Another process, home or cluster holds it, or has changed it.
+    /// Another process, home or cluster holds the resource, or has changed it.
     Held = 6,
     /// The store or the cluster did not answer.
     Unreachable = 7,
@@ -44,14 +43,14 @@ impl Code {
     }
 }
 
-/// What an error means for the caller of the program.
+/// The class of an error, which decides the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     Usage,
     Interrupted,
-    /// An error of a vault or its store, by what helps.
+    /// An error of a vault or its store.
     Vault(Kind),
-    /// An error of a disk or another file of this machine, by what helps.
+    /// An error of a disk or another file on the host.
     Machine(Kind),
     /// A part of the vault is missing or damaged, and a recovery point needs it.
     Damage,
@@ -82,14 +81,14 @@ impl Failure {
         }
     }
 
-    /// The word in `--json` and in metrics.
+    /// The label in `--json` and in metrics.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Usage => "usage",
             Self::Interrupted => "interrupted",
             Self::Damage => "damage",
             Self::Vault(kind) | Self::Machine(kind) => match kind {
-                // The caller may try again, whatever happened to the worker.
+                // The caller may retry, whatever happened to the worker.
                 Kind::Lost => Kind::Retry.word(),
                 Kind::Cancelled => Kind::Invalid.word(),
                 kind => kind.word(),
@@ -97,7 +96,7 @@ impl Failure {
         }
     }
 
-    /// Every word that [`word`](Self::word) can return.
+    /// Every label that [`word`](Self::word) can return.
     pub(crate) const WORDS: [&'static str; 12] = [
         "usage",
         "interrupted",

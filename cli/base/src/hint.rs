@@ -1,4 +1,4 @@
-//! Adds one hint to an error: what a person can do now.
+//! Adds one hint to an error, which tells the user what to do next.
 
 use tresor_storage::backend::BackendError;
 use tresor_storage::index::IndexError;
@@ -105,7 +105,7 @@ fn of_storage(error: &tresor_storage::Error, vault: &str) -> Option<String> {
         tresor_storage::Error::Index(IndexError::Locked) => {
             Some(String::from("wait until the other process has ended, then try again"))
         }
-        // A new index would need the same.
+        // A rebuild would not help: a new index needs the same permission or space.
         tresor_storage::Error::Index(error) if of_machine(error.kind()).is_some() => of_machine(error.kind()),
         tresor_storage::Error::Index(_) => Some(format!("run `tresor vault rebuild {vault}`")),
         error => of_kind(Failure::Vault(error.kind()), vault),
@@ -120,7 +120,7 @@ fn of_machine(kind: Kind) -> Option<String> {
     }
 }
 
-/// What helps against a kind of failure, if nothing more is known.
+/// The fallback hint for a kind of failure.
 fn of_kind(failure: Failure, vault: &str) -> Option<String> {
     match failure {
         Failure::Usage | Failure::Interrupted => None,

@@ -1,4 +1,4 @@
-//! What all verbs share: [`args`], settings ([`config`]), output ([`screen`]), errors, the client of a [`cluster`], and the standalone node ([`embedded`]).
+//! Code shared by all commands: [`args`], [`config`], output ([`screen`]), errors, the [`cluster`] client, and the standalone node ([`embedded`]).
 //!
 //! # The node of a home (`embedded`)
 //!

@@ -1,7 +1,7 @@
-//! Metrics of a backup for Prometheus, in a text file for the node exporter's collector.
+//! Prometheus metrics of a backup, for the node exporter's textfile collector.
 //!
-//! A backup by cron ends before Prometheus could ask it for metrics. A rename replaces the file, so no reader sees a
-//! half-written one. The new file keeps the time of the last success, because alarms need it most while backups fail.
+//! A cron backup ends before Prometheus could scrape it. A rename replaces the file, so no reader sees a half-written one.
+//! The new file keeps the time of the last success, because alerts need it most while backups fail.
 
 use std::path::Path;
 
@@ -16,11 +16,11 @@ const FILE_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BackupRun {
-    /// When it ended, seconds since 1970.
+    /// The end time, in Unix seconds.
     pub ended: i64,
     pub seconds: f64,
     pub failure: Option<Failure>,
-    /// What the backup took, if it came to its end.
+    /// Byte and chunk counts, if the backup completed.
     pub counts: Option<Counts>,
     pub requests: Requests,
 }
@@ -29,10 +29,10 @@ pub fn write(path: &Path, run: &BackupRun) -> Result<(), CliError> {
     replace(path, &render(run, last_success(path)))
 }
 
-/// Writes a file completely or not at all.
+/// Replaces a file atomically.
 pub fn replace(path: &Path, text: &str) -> Result<(), CliError> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
-    // The collector reads *.prom. So neither an unfinished file nor one that a killed process left may have that ending.
+    // The collector reads *.prom, so a temporary file, which a killed process may leave behind, needs another extension.
     name.push(format!(".{}.tmp", std::process::id()));
     let part = path.with_file_name(name);
     let written = std::fs::write(&part, text).and_then(|()| std::fs::rename(&part, path));
@@ -42,7 +42,7 @@ pub fn replace(path: &Path, text: &str) -> Result<(), CliError> {
     written.map_err(CliError::file("write", path))
 }
 
-/// The time of the last success in the former file.
+/// The time of the last success, from the previous file.
 fn last_success(path: &Path) -> Option<f64> {
     if std::fs::metadata(path).ok()?.len() > FILE_MAX {
         return None;

@@ -1,8 +1,8 @@
 //! Sends spans to an OpenTelemetry collector: OTLP as protobuf over HTTP.
 //!
-//! Spans wait in a bounded queue (2048, or `OTEL_BSP_MAX_QUEUE_SIZE`), and a thread of its own sends them in batches. If the collector
-//! is away, spans beyond the queue are lost, and a warning says so now and then. Only the end of the process waits for the collector,
-//! for [`LAST`]. The standard variables `OTEL_*` set sampling, sizes of batches, headers and the attributes of this process.
+//! Spans wait in a bounded queue (2048, or `OTEL_BSP_MAX_QUEUE_SIZE`), and a dedicated thread sends them in batches. If the collector
+//! is unreachable, spans beyond the queue are dropped, with a rate-limited warning. The process waits for the collector only at exit,
+//! for [`LAST`]. The standard variables `OTEL_*` set sampling, batch sizes, headers and resource attributes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -28,13 +28,13 @@ use url::Url;
 
 use crate::error::CliError;
 
-/// How long one request to the collector may take.
+/// The timeout of one request to the collector.
 const REQUEST: Duration = Duration::from_secs(10);
-/// How long the end of the process waits until the remaining spans are sent.
+/// The timeout for flushing the remaining spans at exit.
 const LAST: Duration = Duration::from_secs(3);
-/// The shortest time between two warnings about the collector.
+/// The minimum interval between warnings about the collector.
 const SAID_EVERY: Duration = Duration::from_secs(60);
-/// The path for spans below the collector's address.
+/// The path for spans, relative to the collector's URL.
 const PATH: &str = "v1/traces";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl FromStr for Endpoint {
         if !matches!(url.scheme(), "http" | "https") || !url.has_host() {
             return Err(String::from("is not an http:// or https:// URL of a collector"));
         }
-        // The address appears in settings and warnings.
+        // The URL appears in settings and warnings, so it must not contain credentials.
         if !url.username().is_empty() || url.password().is_some() || url.query().is_some() {
             return Err(String::from(
                 "has a user, a password or a query; put credentials into OTEL_EXPORTER_OTLP_HEADERS instead",
@@ -81,7 +81,7 @@ impl fmt::Display for Endpoint {
 /// Sends the exporter's requests, from any thread.
 struct Sender {
     client: reqwest::Client,
-    /// One thread. So an exporter that stops can still send its spans while everything else ends. None after it was dropped.
+    /// A dedicated single-thread runtime, so the exporter can flush while everything else shuts down. `None` after drop.
     runtime: Option<tokio::runtime::Runtime>,
     said: Mutex<Option<Instant>>,
 }
@@ -119,7 +119,7 @@ impl Sender {
         })
     }
 
-    /// Warns that the collector does not take spans, but not too often.
+    /// Logs a rate-limited warning that the collector does not accept spans.
     fn say(&self, why: &str) {
         let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
         if said.is_none_or(|before| before.elapsed() >= SAID_EVERY) {
@@ -164,7 +164,7 @@ impl HttpClient for Sender {
     }
 }
 
-/// Gives spans the ids with which they are exported.
+/// Gets and sets the trace context with which spans are exported.
 struct Ids;
 
 impl trace::Tracer for Ids {
@@ -176,7 +176,7 @@ impl trace::Tracer for Ids {
         };
         let (trace, id) = (TraceId::from_bytes(parent.trace), SpanId::from_bytes(parent.span));
         let place = SpanContext::new(trace, id, flags, true, TraceState::default());
-        // This fails for a span that is not exported or has begun. Such a span keeps its ids.
+        // This fails for a span that is not exported or has already started. Such a span keeps its ids.
         let _ = span.set_parent(Context::new().with_remote_span_context(place));
     }
 
@@ -197,7 +197,7 @@ pub struct Exporting {
 }
 
 impl Exporting {
-    /// Starts the export to a collector. `service` is the name of this process there.
+    /// Starts the export to a collector. `service` is the default service name of this process.
     pub fn begin(endpoint: &Endpoint, service: &'static str) -> Result<Self, CliError> {
         let failed = |error: &dyn std::error::Error| CliError::Settings {
             problems: vec![format!("cannot send spans to {endpoint}: {}", chain(error))],
@@ -238,9 +238,9 @@ impl Exporting {
             .with_filter(ours.with_max_level_hint(LevelFilter::DEBUG))
     }
 
-    /// Sends the remaining spans, but waits only a moment.
+    /// Flushes the remaining spans, with a short timeout.
     pub fn finish(self) {
-        // Later spans are lost, and nobody is left to tell.
+        // Later spans are lost, and there is nowhere left to report an error.
         let _ = self.provider.shutdown_with_timeout(LAST);
     }
 }

@@ -1,9 +1,7 @@
-//! Finds the point or item that a text names, in a vault that the command reads by itself. Pure. The coordinator's
-//! `view::resolve` has the same rules for vaults of the node.
+//! Resolves names of points and items, in a vault that the command reads directly. Pure. `view::resolve` has the same rules for a node's vaults.
 //!
-//! A text may be, in this order: an item's name (its newest point), a point's id, an item's id, `ITEM@TIME` (the newest
-//! point up to that time), or at least four first digits of one point's id. Names come first, so an item called `beef`
-//! can always be restored. Only its id names a removed point.
+//! The forms, in order: an item's name (its newest point), a point's id, an item's id, `ITEM@TIME` (the newest point up to that time),
+//! or a point id prefix of at least four digits. Names come first, so an item called `beef` can be restored. A soft-deleted point needs its id.
 
 use std::collections::HashSet;
 
@@ -13,12 +11,12 @@ use tresor_storage::vault::VaultError;
 use tresor_vocabulary::ids::{ItemId, PointId};
 use tresor_worker::home::KnownPoint;
 
-/// Fewest digits that count as the beginning of an id.
+/// The minimum length of an id prefix.
 const PREFIX_MIN: usize = 4;
 /// How many candidates an ambiguity error names.
 const NAMED_MAX: usize = 8;
 
-/// The newest visible point of an item. `points` are sorted, the newest first.
+/// The newest point of an item that is not soft-deleted. `points` must be sorted newest first.
 fn newest_of(points: &[KnownPoint], item: ItemId) -> Option<&KnownPoint> {
     of_item(points, item).next()
 }
@@ -29,12 +27,9 @@ fn of_item(points: &[KnownPoint], item: ItemId) -> impl Iterator<Item = &KnownPo
         .filter(move |point| point.manifest.item == item && point.removed_at.is_none())
 }
 
-/// The item with this name or id. None if there is none, or if all its points were removed.
-///
-/// # Errors
-/// [`VaultError::Ambiguous`] if two items have the name.
+/// The item with this name or id, unless all its points are soft-deleted. Fails with [`VaultError::Ambiguous`] if two items have the name.
 pub fn find_item(points: &[KnownPoint], text: &str) -> Result<Option<ItemId>, VaultError> {
-    // An item has the name that its newest visible point says.
+    // An item takes its name from its newest point that is not soft-deleted.
     let mut seen = HashSet::new();
     let newest = points
         .iter()
@@ -54,10 +49,8 @@ pub fn find_item(points: &[KnownPoint], text: &str) -> Result<Option<ItemId>, Va
     Ok(id.filter(|id| newest_of(points, *id).is_some()))
 }
 
-/// The point that the text names. `points` are sorted, the newest first. `zone` counts for times without a zone.
-///
-/// # Errors
-/// [`VaultError::NotThere`], or [`VaultError::Ambiguous`] with the candidates.
+/// The point that `text` names. `points` must be sorted newest first. `zone` applies to times without a zone.
+/// Fails with [`VaultError::NotThere`], or with [`VaultError::Ambiguous`] and the candidates.
 pub(crate) fn resolve_point<'a>(
     points: &'a [KnownPoint],
     text: &str,

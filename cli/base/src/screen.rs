@@ -1,4 +1,4 @@
-//! Prints answers to standard output, and everything else to standard error. Progress bars do not disturb either.
+//! Prints results to standard output, and everything else to standard error. Progress bars do not disturb either.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -28,7 +28,7 @@ pub struct Screen {
     stderr_terminal: bool,
 }
 
-/// The answer to a command: its text for standard output, and the exit code.
+/// The result of a command: its text for standard output, and the exit code.
 #[derive(Debug)]
 pub struct Answer {
     text: String,
@@ -55,7 +55,7 @@ impl Screen {
         self.stdout_terminal
     }
 
-    /// Whether the answer is a text for a person.
+    /// Whether the output is text on a terminal, rather than JSON or a pipe.
     pub fn is_for_person(&self) -> bool {
         self.stdout_terminal && !self.json
     }
@@ -68,7 +68,7 @@ impl Screen {
         self.stderr_terminal && io::stdin().is_terminal()
     }
 
-    /// The answer to a command: `value` with `--json`, else the text.
+    /// The result of a command: `value` with `--json`, else the text.
     pub fn answer(&self, value: &impl Serialize, text: impl FnOnce() -> String) -> Answer {
         let text = match (self.json, self.stdout_terminal) {
             (true, true) => serde_json::to_string_pretty(value),
@@ -81,7 +81,7 @@ impl Screen {
         }
     }
 
-    /// Answers with rows, which are the only field of the JSON.
+    /// A result that consists of rows. In JSON they are the only field, called `name`.
     pub fn rows<T: Serialize>(
         &self,
         name: &str,
@@ -99,7 +99,7 @@ impl Screen {
         }
     }
 
-    /// Writes a line to standard error. If that fails, nobody can be told.
+    /// Writes a line to standard error. A write error is ignored, because there is nowhere to report it.
     pub fn say(&self, text: &str) {
         self.bars.suspend(|| {
             let _ = writeln!(io::stderr(), "{text}");
@@ -153,7 +153,7 @@ impl Screen {
         Watch { bar, task: None }
     }
 
-    /// Shows a counter until the guard is dropped. The caller counts.
+    /// Shows a counter until the guard is dropped. The caller updates the count.
     pub fn count(&self, name: &str) -> Watch {
         let template = "{prefix} {bar:24} {percent:>3}% {pos:>9} of {len} objects  {per_sec:>13}  {eta:>4} left";
         let bar = self.bar(name, template);
@@ -179,10 +179,7 @@ impl Screen {
         Watch { bar, task: Some(task) }
     }
 
-    /// Prints a line of the answer at once. Returns false if nobody reads it any more.
-    ///
-    /// # Errors
-    /// If standard output cannot be written.
+    /// Prints and flushes one line of the result. Returns false if the reader has closed the pipe.
     pub fn print_line(&self, line: &str) -> io::Result<bool> {
         self.bars.suspend(|| {
             let mut stdout = io::stdout().lock();
@@ -193,10 +190,7 @@ impl Screen {
         })
     }
 
-    /// Prints the answer.
-    ///
-    /// # Errors
-    /// If standard output cannot be written. A reader that has gone is no error, because it has read enough.
+    /// Prints the result. A broken pipe is not an error, because the reader has read enough.
     pub fn print(&self, answer: &Answer) -> io::Result<()> {
         if answer.text.is_empty() {
             return Ok(());
@@ -251,7 +245,7 @@ impl Watch {
             self.bar.set_style(style(BYTES));
             self.bar.set_length(total);
             self.bar.set_position(done);
-            // Progress from before this moment says nothing about the speed.
+            // Progress made before the bar appeared must not count towards the speed.
             self.bar.reset_eta();
         }
         self.at(done, total);

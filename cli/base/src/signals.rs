@@ -8,7 +8,7 @@ use crate::error::CliError;
 use crate::exit::Code;
 use crate::screen::Screen;
 
-/// Listens for SIGINT and SIGTERM while it lives. Otherwise both end the process as usual, because a waiting prompt leaves nothing to clean up.
+/// Handles SIGINT and SIGTERM until dropped. Before it exists, both end the process as usual: a waiting prompt leaves nothing to clean up.
 pub struct Signals {
     task: JoinHandle<()>,
 }
@@ -21,7 +21,7 @@ impl Drop for Signals {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Came {
-    /// SIGINT, from a person at the terminal.
+    /// SIGINT, from a user at the terminal.
     Interrupt,
     /// SIGTERM, from a program.
     Terminate,

@@ -1,4 +1,4 @@
-//! Opens vaults without the home's key files: by what the command line names, a passphrase file, or a person at the terminal.
+//! Unlocks vaults without the home's key files: with a secret from the command line, a passphrase file, or a terminal prompt.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -16,15 +16,15 @@ use crate::config::{Origin, Settings, read_bytes};
 use crate::error::CliError;
 use crate::screen::Screen;
 
-/// Finds secrets in the places that the caller named.
+/// The sources of secrets that the caller named.
 #[derive(Clone)]
 pub struct Secrets {
     key_file: Option<PathBuf>,
     recovery_kit: Option<PathBuf>,
-    /// Whether an option of this command names the secret. Then nothing else is tried.
+    /// The flag says whether an option of this command named the file. Then no other secret is tried.
     passphrase_file: Option<(PathBuf, bool)>,
     can_ask: bool,
-    /// What a person typed last. Several steps of a command open the same vault.
+    /// The last typed passphrase, cached because several steps of a command open the same vault.
     typed: Arc<Mutex<Option<Typed>>>,
     screen: Screen,
 }
@@ -89,7 +89,7 @@ impl Secrets {
         self.key_file.is_some() || self.recovery_kit.is_some() || matches!(self.passphrase_file, Some((_, true)))
     }
 
-    /// Whether the command can open vaults without asking somebody.
+    /// Whether the command can open vaults without a prompt.
     pub fn is_at_hand(&self) -> bool {
         self.is_explicit() || self.passphrase_file.is_some()
     }
@@ -114,15 +114,14 @@ fn ask(prompt: &str) -> Result<Zeroizing<String>, KeyError> {
     asked.map_err(|source| KeyError::Io("ask on", String::from("the terminal"), source))
 }
 
-/// Adds the other spellings of each text. An accent is a part of its letter, or a character of its own behind the letter.
-/// Keyboards, editors and web pages differ in this, and nobody sees it.
+/// Adds the NFC and NFD forms of each text. Keyboards, editors and web pages encode accents differently, and the difference is invisible.
 fn with_spellings(mut texts: Vec<Zeroizing<String>>) -> Vec<Zeroizing<String>> {
     let (composed, decomposed) = (
         ComposingNormalizerBorrowed::new_nfc(),
         DecomposingNormalizerBorrowed::new_nfd(),
     );
     for text in texts.clone() {
-        // A text that grows leaves copies in memory, so it has room for everything from the start.
+        // Reserve the full capacity, because a reallocation would leave copies of the secret in memory.
         let [mut one, mut other] = [(); 2].map(|()| Zeroizing::new(String::with_capacity(text.len() * 3)));
         one.extend(composed.normalize_iter(text.chars()));
         other.extend(decomposed.normalize_iter(text.chars()));
@@ -137,13 +136,12 @@ fn with_spellings(mut texts: Vec<Zeroizing<String>>) -> Vec<Zeroizing<String>> {
 
 /// The passphrase in the first line of a file.
 ///
-/// Editors add characters that nobody sees: a mark of the encoding, a blank, another line ending. So a file that an editor has
-/// saved again still opens its vaults. The same is true for a file whose invisible characters once became a part of the passphrase.
+/// Editors add invisible characters: a byte order mark, a space, another line ending. Trying several forms lets a re-saved file open its vaults.
+/// It also covers a file whose invisible characters once became part of the passphrase.
 struct Readings {
-    /// The first line as people see it, with its blanks. New slots use this form.
+    /// The decoded first line, with its spaces. New key slots use this form.
     to_make: Zeroizing<String>,
-    /// The forms to try, in this order: the exact bytes, the text as people see it, the text without blanks around it, and
-    /// other spellings of these.
+    /// The forms to try, in order: the exact bytes, the decoded line, the trimmed line, and their NFC and NFD forms.
     to_open: Vec<Zeroizing<String>>,
 }
 
@@ -223,7 +221,7 @@ impl UnlockSource for Secrets {
         match &self.passphrase_file {
             Some((path, _)) => Ok(Readings::load(path)?.to_open),
             None if self.can_ask => {
-                // The text is replaced in one step.
+                // The cached value is replaced in one step, so a poisoned lock is harmless.
                 let mut last = self.typed.lock().unwrap_or_else(PoisonError::into_inner);
                 let passphrase = match &*last {
                     Some(typed) if typed.vault == vault => typed.passphrase.clone(),

@@ -1,4 +1,4 @@
-//! Reads the disks in a command line.
+//! Parses the disk arguments of a command line.
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ pub struct NamedDisk {
     pub path: PathBuf,
 }
 
-/// Reads `PATH` or `NAME=PATH`. Text with a `/` before the first `=` is not a name, so such a path needs a name in front.
+/// Parses `PATH` or `NAME=PATH`. If a `/` comes before the first `=`, the whole text is a path.
 fn parse_disk(text: &str) -> Result<NamedDisk, CliError> {
     let (name, path) = match text.split_once('=') {
         Some((name, path)) if !name.contains('/') => (name.to_owned(), path),
@@ -41,7 +41,7 @@ fn parse_disk(text: &str) -> Result<NamedDisk, CliError> {
     })
 }
 
-/// Reads all disks of a command line. Two disks must not have the same name.
+/// Parses all disk arguments. Two disks must not have the same name.
 pub(crate) fn parse_disks(texts: &[String]) -> Result<Vec<NamedDisk>, CliError> {
     let mut disks: Vec<NamedDisk> = Vec::with_capacity(texts.len());
     for text in texts {
@@ -66,7 +66,7 @@ pub fn why_no_disk(path: &Path) -> Option<SourceError> {
         Ok(found) if found.is_file() || found.file_type().is_block_device() => None,
         Ok(_) => Some(SourceError::NotADisk(path)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(SourceError::Missing(path)),
-        // The process that reads the disk may have more rights than this one.
+        // The process that reads the disk may have more permissions than this one.
         Err(_) => None,
     }
 }

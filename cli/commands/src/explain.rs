@@ -14,7 +14,7 @@ use crate::screen::Answer;
 struct Explained {
     what: String,
     because: Vec<String>,
-    /// The time zone of the item's policy, for texts.
+    /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
 }

@@ -86,7 +86,7 @@ pub struct ApiTokenCreateArgs {
     pub valid: Option<String>,
 }
 
-/// What a token allows.
+/// The roles of API tokens, with their help.
 const ROLES: [(&str, &str); 5] = [
     ("admin", "Everything"),
     (

@@ -11,11 +11,11 @@ pub struct CountArgs {
     limit: Option<usize>,
 }
 
-/// What a person can look through.
+/// The default row limit on a terminal.
 const LIMIT_FOR_PEOPLE: usize = 200;
 
 impl CountArgs {
-    /// The most that is wanted, by a person or by a program; none: all.
+    /// The row limit; `None` means all rows. `by_person` says whether the output is text on a terminal.
     pub fn most(&self, by_person: bool) -> Option<usize> {
         match self.limit {
             Some(0) => None,
@@ -33,7 +33,7 @@ pub struct DetachArgs {
     pub detach: bool,
 }
 
-/// Takes one of these words, each with its help.
+/// A parser that accepts one of these values, each given with its help.
 pub(super) fn word_of(words: impl IntoIterator<Item = (&'static str, &'static str)>) -> PossibleValuesParser {
     let possible = words
         .into_iter()
@@ -41,7 +41,7 @@ pub(super) fn word_of(words: impl IntoIterator<Item = (&'static str, &'static st
     possible.into()
 }
 
-/// Takes one of these words, each with its help and what it stands for.
+/// A parser that maps each of these values to a `T`. The tuples are (value, help, result).
 pub(super) fn one_of<T: Copy + Send + Sync + 'static>(
     words: &'static [(&'static str, &'static str, T)],
 ) -> impl TypedValueParser<Value = T> {

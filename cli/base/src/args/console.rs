@@ -36,7 +36,7 @@ pub struct ConsoleArgs {
 }
 
 impl ConsoleArgs {
-    /// Whether several people sign in, and not only the user of this machine.
+    /// Whether several users sign in, and not only the local user.
     pub fn is_for_team(&self) -> bool {
         self.behind_proxy || self.certificate.is_some()
     }

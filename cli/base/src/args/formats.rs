@@ -25,19 +25,18 @@ fn parse(text: &str) -> Result<(Option<String>, DiskFormat), String> {
     Ok((disk, format.parse().map_err(|error| format!("{error}"))?))
 }
 
-/// Takes the name of a format that can be written.
+/// A parser for the names of writable formats.
 pub(super) fn written() -> impl TypedValueParser<Value = DiskFormat> {
     let names = ["raw", "qcow2", "vhdx", "vhd", "vhd-fixed", "vmdk", "vdi"];
     PossibleValuesParser::new(names).map(|name| name.parse::<DiskFormat>().expect("each of them is a format's name"))
 }
 
 impl FormatArgs {
-    /// Whether nothing is said.
     pub fn is_empty(&self) -> bool {
         self.formats.is_empty()
     }
 
-    /// What is said of a disk: of it alone, or else of all.
+    /// The format given for this disk, or else the one given for all disks.
     pub fn of(&self, disk: &str) -> Option<DiskFormat> {
         let named = |wanted: Option<&str>| {
             let mut said = self.formats.iter().rev();
@@ -46,10 +45,7 @@ impl FormatArgs {
         named(Some(disk)).or_else(|| named(None))
     }
 
-    /// Refuses what is said of a disk that is not among these.
-    ///
-    /// # Errors
-    /// [`CliError::Usage`].
+    /// Fails with [`CliError::Usage`] if `--source-format` names a disk that is not in `disks`.
     pub fn check<'a>(&self, disks: impl Iterator<Item = &'a str> + Clone) -> Result<(), CliError> {
         for disk in self.formats.iter().filter_map(|(disk, _)| disk.as_deref()) {
             if !disks.clone().any(|known| known == disk) {

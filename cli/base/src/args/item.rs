@@ -121,7 +121,7 @@ impl ItemVerb {
     pub(super) fn needs(&self) -> Needs<'_> {
         match self {
             Self::Protect(_) => Needs::STATE.founds(Founds::Needed).vaults(Vaults::Meant),
-            // The worker sees them.
+            // The worker discovers the VMs.
             Self::Discover(_) => Needs::WORKER,
             _ => Needs::STATE,
         }

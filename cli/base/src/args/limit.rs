@@ -14,7 +14,7 @@ pub enum LimitVerb {
     Remove(LimitRemoveArgs),
 }
 
-/// Of what a limit is.
+/// The kinds of resource that a limit can apply to, with their help.
 const LIMITED: [(&str, &str); 4] = [
     (
         "store",
@@ -96,7 +96,7 @@ pub struct LimitRemoveArgs {
     pub always: bool,
 }
 
-/// Units of a rate, in bytes a second, as `value / divisor`. Bits are written with a small b, as providers do.
+/// Rate units, in bytes per second, as `value / divisor`. Bits are written with a small b, as providers do.
 const UNITS: [(&str, u64, u64); 14] = [
     ("KB", 1000, 1),
     ("MB", 1_000_000, 1),
@@ -120,7 +120,7 @@ fn parse_rate(text: &str) -> Result<u64, String> {
     amount.ok_or_else(|| format!("{text:?} is not a rate; write for instance 50MB/s, 20MiB/s or 400Mbit/s"))
 }
 
-/// A rate at which a transfer still comes to its end: where a coordinator has the limit it asks for as much.
+/// Parses a rate that is high enough for a transfer to finish. The coordinator requires the same minimum for its limits.
 fn parse_own_rate(text: &str) -> Result<u64, String> {
     match parse_rate(text)? {
         0..1000 => Err(String::from("the lowest rate is 1kB/s")),
@@ -128,7 +128,7 @@ fn parse_own_rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// So much memory: `4GiB`.
+/// Parses a size such as `4GiB`.
 pub(super) fn parse_memory(text: &str) -> Result<u64, String> {
     let amount = Some(text.trim()).filter(|text| !text.ends_with("bit"));
     amount

@@ -1,10 +1,10 @@
-//! How machines of libvirt are named, and how they are backed up while they run.
+//! Options that name libvirt VMs, and that configure their live backup.
 
 use clap::{Args, Subcommand};
 
 use super::common::parse_label;
 
-/// What is said of disks that are files. The worker finds those of a machine by itself.
+/// Options that apply only to disks given as files. The worker finds a VM's disks by itself.
 const OF_FILES: [&str; 6] = [
     "disks",
     "worker",
@@ -53,7 +53,6 @@ pub struct MachineArgs {
 }
 
 impl MachineArgs {
-    /// Whether a machine is named.
     pub fn names_one(&self) -> bool {
         self.machine.is_some() || self.qmp.is_some()
     }

@@ -1,4 +1,4 @@
-//! Tests that people can type every command in the program's texts, in comments and in the documentation.
+//! Tests that every command mentioned in messages, comments and documentation is valid.
 
 use std::path::Path;
 
@@ -7,12 +7,12 @@ use clap::{Command, CommandFactory as _};
 
 use super::Cli;
 
-/// Words behind the name of the program where it is no command: in sentences about it, and in what keys are derived for.
+/// Words that follow the program's name without being a command: in prose, and in key derivation labels.
 const NO_COMMANDS: [&str; 9] = [
     "here", "on", "there", "backoff", "control", "jitter", "key", "state", "v1",
 ];
 
-/// What a text says from a command on, up to where its sentence ends or goes on.
+/// The words of the command at the start of `text`, up to the punctuation that ends it.
 fn words(text: &str) -> Vec<&str> {
     let end = text
         .find(['"', '`', ';', ',', '(', ')', '|', '\\'])
@@ -24,13 +24,13 @@ fn words(text: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Whether a word stands for something that is typed, and not for a part of a sentence.
+/// Whether a word is an option or a placeholder, rather than prose.
 fn is_typed(word: &str) -> bool {
     let is_name = word.starts_with(char::is_uppercase) && !word.contains(char::is_lowercase);
     word.starts_with('-') || word.contains(['{', '…']) || is_name
 }
 
-/// What somebody may type for it.
+/// Replaces a placeholder with a sample value.
 fn typed(word: &str) -> &str {
     match word.split('{').next() {
         Some("" | "N") | None => "1",
@@ -38,7 +38,7 @@ fn typed(word: &str) -> &str {
     }
 }
 
-/// What is wrong with the command that a text begins with. `is_shown`: people read it as what to do next, so it has to be whole.
+/// Why the command at the start of `text` is invalid. With `is_shown`, users read it as advice, so it must be complete.
 fn problem(root: &mut Command, text: &str, is_shown: bool) -> Option<String> {
     let words = words(text);
     let first = words.first()?;
@@ -63,7 +63,7 @@ fn problem(root: &mut Command, text: &str, is_shown: bool) -> Option<String> {
     if command.has_subcommands() {
         return Some(String::from("it is a group of commands"));
     }
-    // The end of the command in this sentence is unknown. The program accepts the words up to there.
+    // The end of the command in this sentence is unknown. It is enough that some prefix of the words parses.
     let shortest = words
         .iter()
         .rposition(|word| is_typed(word))
@@ -76,9 +76,9 @@ fn problem(root: &mut Command, text: &str, is_shown: bool) -> Option<String> {
             .err()?;
         match error.kind() {
             ErrorKind::DisplayHelp => return None,
-            // One of several words stands for a placeholder.
+            // The sample value replaced a placeholder whose option takes only fixed values.
             ErrorKind::InvalidValue if error.to_string().contains("'1'") => return None,
-            // The text only names the command, and its usage says the rest.
+            // The text only names the command, and the usage message supplies the rest.
             ErrorKind::MissingRequiredArgument if end == path => return None,
             _ => refused = Some(error.to_string()),
         }
@@ -86,7 +86,7 @@ fn problem(root: &mut Command, text: &str, is_shown: bool) -> Option<String> {
     refused
 }
 
-/// Texts of a line that begin behind the name of the program, and whether each is shown to people.
+/// The text after each mention of the program in a line, and whether users see it as a message.
 fn mentions(line: &str, is_code: bool) -> Vec<(&str, bool)> {
     let is_comment = line.trim_start().starts_with("//");
     let mut found = Vec::new();
@@ -95,7 +95,7 @@ fn mentions(line: &str, is_code: bool) -> Vec<(&str, bool)> {
         let is_shown = is_code && !is_comment;
         let is_command = match is_shown {
             true => !before.is_some_and(|c| c.is_alphanumeric() || "_/.-".contains(c)),
-            // Sentences mark commands. In an example, a line begins with one.
+            // Prose puts commands in backticks. In an example, the command starts the line.
             false => before == Some('`') || (!is_code && at == 0),
         };
         if is_command {
@@ -105,7 +105,7 @@ fn mentions(line: &str, is_code: bool) -> Vec<(&str, bool)> {
     found
 }
 
-/// Files below a folder, without those of tests.
+/// Visits the files below a directory, except test files.
 fn files(folder: &Path, take: &mut dyn FnMut(&Path)) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

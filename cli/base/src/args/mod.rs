@@ -161,7 +161,6 @@ pub enum LogFormat {
 }
 
 impl LogFormat {
-    /// Its word.
     pub fn name(self) -> &'static str {
         match self {
             Self::Human => "human",
@@ -256,7 +255,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Of what runs until it is told to stop, what it is.
+    /// The service name of a command that runs until it is stopped.
     pub fn service(&self) -> Option<&'static str> {
         match self {
             Self::Coordinator(CoordinatorVerb::Start(_)) => Some("tresor-coordinator"),
@@ -291,16 +290,16 @@ impl Verb {
                 .founds(Founds::ByTheWay)
                 .vaults(Vaults::Meant),
             Self::Restore(_) => Needs::WORKER.named("restore").vaults(Vaults::There(None)).or_reads(),
-            // It lasts, and other commands need a worker meanwhile.
+            // The command runs for long, and other commands need a worker meanwhile.
             Self::Serve(_) => Needs::WORKER.named("serve").vaults(Vaults::There(None)).or_reads(),
-            // It serves all vaults of the home, and makes the first one itself.
+            // The console serves all vaults of the home, and creates the first one itself.
             Self::Console(_) => Needs::WORKER.named("console").founds(Founds::ByTheWay),
             Self::Status { .. } => Needs::STATE.vaults(Vaults::All).or_reads(),
             Self::Item(verb) => verb.needs(),
             Self::Policy(verb) => verb.needs(),
             Self::Vault(verb) => verb.needs(),
             Self::Point(verb) => verb.needs(),
-            // They read many points, or much data. Without a worker, backups of that time would fail.
+            // These commands read many points or much data. Without a worker, backups would fail meanwhile.
             Self::Files(_) => Needs::WORKER.named("files").vaults(Vaults::There(None)).or_reads(),
             Self::Job(verb) => verb.needs(),
             Self::Explain(_) => Needs::STATE,

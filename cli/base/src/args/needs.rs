@@ -1,17 +1,16 @@
-//! What a verb needs from the node of its home. Each noun's file has the rows of its verbs.
+//! What each command needs from the node of its home. Each command group declares this in its own file.
 
 /// Which part of the node a verb needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wants {
-    /// Nothing. The verb works on files, on vaults directly, or on another cluster.
+    /// The verb works on files, on vaults directly, or on another cluster.
     Nothing,
-    /// The node's state.
     State,
     /// The node's state and its worker.
     Worker,
 }
 
-/// Whether a verb makes the node, if the home has none.
+/// Whether a verb creates the node, if the home has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Founds {
     /// The verb only reads.
@@ -31,24 +30,23 @@ pub enum Vaults<'a> {
     All,
     /// The vault with this name, or that of the settings. It must exist.
     There(Option<&'a str>),
-    /// The vault of the settings. A home without a vault gets its first one.
+    /// The vault of the settings. If the home has no vault, the command creates the first one.
     Meant,
-    /// The vault that the verb adds or deletes. The verb deals with it, and `--store` may name its store.
+    /// The vault that the verb adds or deletes. The verb handles it itself, and `--store` may name its store.
     Given,
 }
 
 /// What a verb does if it cannot use the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Without {
-    /// It fails.
     Fails,
-    /// It reads the vault directly. That needs only the store and a key.
+    /// The verb reads the vault directly, which needs only the store and a key.
     Reads,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs<'a> {
-    /// What other processes read about this verb in the lock of the node.
+    /// The command's name in the node's lock file, which other processes read.
     pub name: &'static str,
     pub wants: Wants,
     pub founds: Founds,
@@ -124,7 +122,7 @@ mod tests {
             "tresor item protect web /vm/web.img",
             "tresor vault create other",
             "tresor vault create other --passphrase",
-            // What it finds is noted, so that the next backup stores it again.
+            // Verify errors are recorded, so that the next backup stores the damaged data again.
             "tresor vault verify",
             "tresor vault sweep --now",
             "tresor point remove web",

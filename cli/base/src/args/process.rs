@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueHint};
 
-/// Where a coordinator is reached, by default.
+/// The default port of a coordinator.
 pub const PORT: u16 = 7420;
-/// Where a worker has its metrics, by default; 7421 is the coordinator's, and 7422 is where workers answer each other.
+/// The default port of a worker's metrics. The coordinator's metrics use 7421, and workers reach each other on 7422.
 pub const METRICS_PORT: u16 = 7423;
 
 /// Bootstraps a new cluster, with this host as its first coordinator
@@ -146,7 +146,7 @@ pub struct WorkerStartArgs {
 }
 
 impl CoordinatorStartArgs {
-    /// The options that mean something only to a coordinator that joins, and whether they are given.
+    /// The options that apply only when a coordinator joins, and whether each is given.
     pub fn for_joining(&self) -> [(&'static str, bool); 3] {
         [
             ("--name", self.name.is_some()),
@@ -157,7 +157,7 @@ impl CoordinatorStartArgs {
 }
 
 impl WorkerStartArgs {
-    /// The options that mean something only to a worker that joins, and whether they are given.
+    /// The options that apply only when a worker joins, and whether each is given.
     pub fn for_joining(&self) -> [(&'static str, bool); 2] {
         [
             ("--name", self.name.is_some()),

@@ -1,4 +1,4 @@
-//! Tests that every later version accepts what people and scripts typed for a release, even if the help no longer shows it.
+//! Tests that every later version accepts the command lines of a release, even if the help no longer shows them.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
@@ -7,10 +7,10 @@ use tresor_testkit::released::{RELEASES, Release};
 
 use super::Cli;
 
-/// Options of every command, to be added to lines that have none of them.
+/// Global options, appended to lines that have none.
 const COMMON: &str = "--home folder --vault main --cluster prod --json -vv --log-format json --otlp http://127.0.0.1:4318 --metrics-file tresor.prom";
 
-/// Command lines that the program of a release takes: its own, and those of earlier releases.
+/// The command lines that a release accepts: its own, and those of earlier releases.
 fn lines(release: Release) -> String {
     let earlier = RELEASES.into_iter().take_while(|earlier| *earlier != release);
     earlier
@@ -19,7 +19,7 @@ fn lines(release: Release) -> String {
         .collect()
 }
 
-/// The words of a line. Those between quotes are one.
+/// Splits a line into arguments. Quoted text is one argument.
 fn words(line: &str) -> Vec<&str> {
     let pieces = line.split('"').enumerate();
     pieces

@@ -27,7 +27,6 @@ pub enum StoreVerb {
 }
 
 impl StoreVerb {
-    /// The vault that the verb names.
     pub fn vault(&self) -> Option<&str> {
         match self {
             Self::List { name } => name.as_deref(),
@@ -84,7 +83,7 @@ pub struct StoreAddArgs {
     pub detach: bool,
 }
 
-/// How data come to a store.
+/// The replication modes, with their help.
 const ROLES: [(&str, &str); 2] = [
     ("direct", "Synchronous replica: backups write to it"),
     ("follows", "Asynchronous replica: it receives copies after the backup"),

@@ -29,10 +29,10 @@ pub struct SupportBundleArgs {
     pub metrics_of: Vec<String>,
 }
 
-/// Longest span, days: journals of a year are nobody's help.
+/// The longest span in days. Logs older than a year do not help support.
 const DAYS_MAX: i64 = 366;
 
-/// Seconds of `30m`, `24h` or `7d`.
+/// Parses `30m`, `24h` or `7d` into seconds.
 fn parse_span(text: &str) -> Result<i64, String> {
     let wrong = || format!("{text:?} is not a time span; write for instance 30m, 24h or 7d, up to {DAYS_MAX}d");
     let unit = match text.chars().last() {

@@ -79,13 +79,13 @@ pub struct VaultCreateArgs {
 }
 
 impl VaultCreateArgs {
-    /// The region of the first store, the second, and so on.
+    /// The region of the store at this position, or an empty string.
     pub fn region_of(&self, store: usize) -> String {
         self.region.get(store).cloned().unwrap_or_default()
     }
 }
 
-/// How disks are cut.
+/// The chunking profiles, with their help.
 const PROFILES: [(&str, &str, Profile); 3] = [
     (
         "grain-32k",
@@ -130,7 +130,7 @@ pub struct VaultVerifyArgs {
     pub detach: DetachArgs,
 }
 
-/// How deeply a vault is verified.
+/// The verify levels, with their help.
 pub(super) const LEVELS: [(&str, &str, Level); 5] = [
     ("names", "All objects exist", Level::Names),
     (
@@ -260,7 +260,7 @@ pub struct KeyAddArgs {
     pub grant: Grant,
 }
 
-/// What a slot allows.
+/// The grants of a key slot, with their help.
 const GRANTS: [(&str, &str, Grant); 3] = [
     ("full", "Everything: back up, restore, change keys", Grant::Full),
     ("read", "Restore and verify", Grant::Read),
@@ -326,7 +326,7 @@ impl VaultVerb {
             Self::Remove(args) if args.delete_data => writes(Vaults::Given),
             Self::Remove(_) => Needs::STATE.named("vault"),
             Self::RecoveryKit(args) => writes(Vaults::There(args.name.as_deref())),
-            // The vault tells most of it, and the node how its space is freed.
+            // Most facts come from the vault; the garbage collection state comes from the node.
             Self::Show { name } => Needs::STATE.vaults(Vaults::There(name.as_deref())).or_reads(),
             Self::List | Self::Key(KeyVerb::List) => Needs::NOTHING,
             Self::Key(_) => writes(Vaults::There(None)),

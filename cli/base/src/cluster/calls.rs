@@ -1,7 +1,7 @@
 //! One method for each call of the Admin service, generated from `admin.proto`.
 //!
-//! A call that only reads is repeated unchanged. A call that changes something gets an idempotency key here, so no verb can
-//! forget it. Every repetition has the same key. So the change happens once, whether the request or the answer was lost.
+//! A read-only call is retried unchanged. A mutating call gets its idempotency key here, so no command can forget it.
+//! Every retry has the same key. So the change happens once, whether the request or the response was lost.
 
 use tonic::Streaming;
 use tresor_proto::v1;
@@ -36,7 +36,7 @@ macro_rules! calls {
     };
 }
 
-/// Only the opening of a stream is repeated. Its reader decides what a broken stream means.
+/// Only opening a stream is retried. The reader decides how to handle a broken stream.
 macro_rules! streams {
     ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
         $(call!($name($request) -> Streaming<v1::$answer>, $key, $only, $slow);)*

@@ -1,5 +1,4 @@
-//! Connects to a cluster: over the socket of a node on this machine, or by TLS to its coordinators. TLS trusts only the
-//! cluster's own authority, and each request carries a token.
+//! Connects to a cluster: over a local node's Unix socket, or by TLS to coordinators. TLS trusts only the cluster's CA, and requests carry a token.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,27 +25,24 @@ use crate::screen::Screen;
 /// The node of this home. Another process may start to run it between two calls.
 #[async_trait(?Send)]
 pub trait HomeNode: Send + Sync {
-    /// A channel to the process that runs the node now. It connects again if the connection breaks.
+    /// A channel to the process that runs the node now. The channel reconnects if the connection breaks.
     fn channel(&self) -> Channel;
 
-    /// Finds out which process runs the node now. Callers ask this if nobody answered, or if they need to know who runs
-    /// it. Returns whether this process has started to run it.
-    ///
-    /// # Errors
-    /// If nobody runs the node, and this process cannot run it either.
+    /// Rediscovers which process runs the node, for instance after an unanswered call. Returns whether this process has taken it over.
+    /// Fails if no process runs the node, and this process cannot run it either.
     async fn look_again(&self) -> Result<bool, CliError>;
 }
 
 pub(super) enum Way {
-    /// The socket of a node on this machine. The file's permissions decide who may use it, so no token is needed.
+    /// The Unix socket of a local node. File permissions control access, so no token is needed.
     Socket(PathBuf),
     Home(Arc<dyn HomeNode>),
     Members {
-        /// The coordinators' addresses, and the authority to trust.
+        /// The coordinators' addresses, and the CA to trust.
         connector: Connector,
-        /// The addresses as the person gave them.
+        /// The addresses as the user gave them.
         addresses: Vec<String>,
-        /// None: each call of a console shows that of whoever looks.
+        /// `None` for a team console, whose calls each carry the signed-in user's token.
         token: Option<ApiToken>,
     },
 }
@@ -71,7 +67,7 @@ impl Interceptor for Bearer {
 }
 
 impl Way {
-    /// A channel that connects at its first use, and again if the connection breaks.
+    /// A channel that connects lazily, and reconnects if the connection breaks.
     pub(super) fn channel(&self) -> Channel {
         match self {
             Self::Socket(path) => tls::local::channel(path),
@@ -87,7 +83,7 @@ impl Way {
         }
     }
 
-    /// Moves on to the leader if its address is known, else to another coordinator.
+    /// Switches to the leader if its address is known, else to another coordinator.
     pub(super) fn turn(&self, leader: &str) {
         let Self::Members {
             connector, addresses, ..
@@ -97,7 +93,7 @@ impl Way {
         };
         let known = leader.parse::<Address>().is_ok();
         let others = addresses.iter().filter(|address| *address != leader).cloned();
-        // An address that the cluster told us is trusted no more than our own ones: the certificate decides.
+        // An address from the cluster gets no more trust than a configured one: TLS still checks the certificate.
         let turned = known && {
             let all: Vec<String> = std::iter::once(leader.to_owned()).chain(others).collect();
             connector.set_addresses(all).is_ok()
@@ -114,7 +110,7 @@ impl Way {
         }
     }
 
-    /// Whether the call failed because another server answered at this address.
+    /// The error for a call that failed because an untrusted server answered at this address.
     pub(super) fn untrusted(&self, status: &Status) -> Option<ClusterError> {
         let Self::Members { addresses, .. } = self else {
             return None;
@@ -128,17 +124,14 @@ impl Way {
 }
 
 pub struct Meeting {
-    /// The certificate of its authority, PEM.
+    /// The CA certificate, PEM.
     pub ca: String,
-    /// Its id, 32 hexadecimal digits.
+    /// The cluster id, 32 hexadecimal digits.
     pub cluster: String,
 }
 
-/// Contacts a cluster of which only the authority's fingerprint is known. Sends no secret. Repeats the call while
-/// nobody answers, because a person may log in right after starting the first coordinator.
-///
-/// # Errors
-/// If nobody answers for as long as `patience`, or only servers without a certificate of that authority.
+/// Contacts a cluster of which only the CA fingerprint is known. Sends no secret. Fails if no server has a certificate from that CA.
+/// Retries for up to `patience` while no server answers, because a user may log in right after starting the first coordinator.
 pub async fn meet(
     addresses: &[Address],
     pinned: Fingerprint,
@@ -203,7 +196,7 @@ impl Cluster {
         Self::members(&kept.name, &met, &kept.tried(), Some(&kept.token), patience, screen)
     }
 
-    /// A cluster that was met. Without a token it only serves a console.
+    /// A client for a cluster whose CA and id are known. Only a console can use it without a token.
     pub fn members(
         name: &str,
         met: &Meeting,

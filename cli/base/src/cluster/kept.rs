@@ -1,11 +1,10 @@
 //! The files of a login (`tresor login`) in `HOME/clusters/NAME/`: `cluster.toml`, `ca.crt` and `token`. Only the token
-//! is secret. It has mode 0600, and only the owner may enter the folder.
+//! is secret. It has mode 0600, and only the owner may enter the directory.
 //!
-//! A login counts only with its `cluster.toml`. So that file is written last and removed first.
+//! A login exists only if its `cluster.toml` does. So that file is written last and removed first.
 //!
-//! Coordinators come and go, so [`Kept::refresh`] replaces their addresses by those that the cluster reports. It never
-//! replaces the authority or the token. The file also keeps the addresses that the person typed, because they find the
-//! login again. Names among them may lead elsewhere by now.
+//! Coordinators change, so [`Kept::refresh`] stores the addresses that the cluster reports. It never replaces the CA or the token.
+//! The file also keeps the addresses that the user typed, to look up the login. Host names among them may resolve differently by now.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -27,13 +26,10 @@ const FOLDER: &str = "clusters";
 const FILE: &str = "cluster.toml";
 const CA: &str = "ca.crt";
 const TOKEN: &str = "token";
-/// How long to use addresses before asking for new ones.
+/// How long saved addresses are used before a refresh.
 const FRESH: SignedDuration = SignedDuration::from_hours(24);
 
-/// Reads the token from the first line of a text that somebody typed or saved.
-///
-/// # Errors
-/// Why the text is not a token. The reason does not repeat the text.
+/// Parses the token in the first line of `text`. The error does not repeat the text.
 pub fn parse_token(text: &str) -> Result<ApiToken, TokenError> {
     text.lines().next().unwrap_or_default().parse()
 }
@@ -44,9 +40,9 @@ pub struct Kept {
     /// The cluster's id, 32 hexadecimal digits.
     pub cluster: String,
     pub addresses: Vec<Address>,
-    /// The addresses as the person typed them.
+    /// The addresses as the user typed them.
     pub given: Vec<Address>,
-    /// The certificate of its authority, PEM.
+    /// The CA certificate, PEM.
     pub ca: String,
     pub token: ApiToken,
 }
@@ -62,7 +58,7 @@ struct File {
     given: Option<String>,
 }
 
-/// Locks the files of all logins while one is written.
+/// An exclusive lock on a login's directory, held while its files are written.
 struct Writing(#[expect(dead_code, reason = "the lock ends with it")] std::fs::File);
 
 impl Writing {
@@ -104,10 +100,7 @@ impl Kept {
         Ok(names)
     }
 
-    /// The login with this name. None if there is none.
-    ///
-    /// # Errors
-    /// If a file cannot be read, or if others can read the token.
+    /// Loads the login with this name, if it exists. Fails if other users can read its token.
     pub fn load(home: &Path, name: &str) -> Result<Option<Self>, CliError> {
         let folder = folder(home, name);
         if !folder.join(FILE).is_file() {
@@ -173,7 +166,7 @@ impl Kept {
         let text = toml::to_string(&file).expect("texts are TOML");
         // Sync this removal before anything new is written. Else a crash could leave the old addresses with the new token.
         remove(&folder.join(FILE))?;
-        // This also removes what an interrupted login left.
+        // This also removes the leftovers of an interrupted login.
         durable::sync_folder(&folder).map_err(CliError::file("write", &folder))?;
         replace(&folder.join(TOKEN), &self.token.reveal())?;
         replace(&folder.join(CA), &self.ca)?;
@@ -181,7 +174,7 @@ impl Kept {
         Ok(folder)
     }
 
-    /// The addresses to try, those that the person typed last.
+    /// The addresses to try: the saved ones first, then those that the user typed.
     pub fn tried(&self) -> Vec<Address> {
         let others = self.given.iter().filter(|address| !self.addresses.contains(address));
         self.addresses.iter().chain(others).cloned().collect()
@@ -221,7 +214,7 @@ impl Kept {
             remove(&folder.join(file))?;
         }
         match std::fs::remove_dir(&folder) {
-            // Leave files in the folder that do not belong to the login.
+            // Files that do not belong to the login stay in the directory.
             Err(error) if !there && error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(CliError::file("remove", &folder)(error)),
             Ok(()) => Ok(true),
@@ -229,7 +222,7 @@ impl Kept {
     }
 }
 
-/// Writes a file that only this user can read. It is durable, and replaces a file with the same name.
+/// Durably writes or replaces a file that only this user can read.
 fn replace(path: &Path, text: &str) -> Result<(), CliError> {
     durable::replace(path, text.as_bytes()).map_err(CliError::file("write", path))
 }
@@ -304,7 +297,7 @@ mod tests {
         std::thread::scope(|scope| {
             let writing = Writing::begin(&folder).unwrap();
             let saving = scope.spawn(|| new.save(home.path()).unwrap());
-            // Longer than it takes to write a file, where it did not wait for its turn.
+            // Longer than `save` would take if it ignored the lock.
             tresor_testkit::wait::observe_blocking(std::time::Duration::from_millis(300));
             assert_eq!(parts(&Kept::load(home.path(), "prod").unwrap().unwrap()), parts(&old));
             drop(writing);
@@ -312,7 +305,7 @@ mod tests {
         });
         assert_eq!(parts(&Kept::load(home.path(), "prod").unwrap().unwrap()), parts(&new));
 
-        // Cut off while its parts are written: a folder where the authority is to be written.
+        // Interrupt the save: a directory blocks the temporary file for the CA certificate.
         std::fs::create_dir(folder.join(".ca.crt.new")).unwrap();
         old.save(home.path()).unwrap_err();
         assert!(Kept::load(home.path(), "prod").unwrap().is_none());
@@ -353,14 +346,14 @@ mod tests {
         );
         assert_eq!(Kept::find(home, &now("c1:7420")).unwrap().name, "prod");
         assert_eq!(Kept::find(home, &now("c3:7420")).unwrap().name, "prod");
-        // What was typed stays what was typed.
+        // A refresh keeps the typed addresses.
         read.refresh(home, &now("c4:7420")).unwrap();
         assert_eq!(
             list(&Kept::load(home, "prod").unwrap().unwrap().tried()),
             "c4:7420,c1:7420"
         );
 
-        // A login in another cluster that took the name in between is not touched, nor is one that is gone made again.
+        // A refresh neither changes another cluster's login that took the name, nor recreates a removed login.
         let other = Kept {
             cluster: "cd".repeat(16),
             ..kept("prod", "d1:7420")

@@ -1,10 +1,9 @@
 //! The client of a cluster's Admin service: which cluster to use, how to connect, and every call.
 //!
-//! `kept` has the files of a login, `connect` the channels, `calls` and `pages` the calls. `config::address` reads
-//! `--cluster`, and `error::cluster` says what a refusal means for the caller.
+//! `config::address` parses `--cluster`, and `error::cluster` maps the cluster's errors to exit codes and hints.
 //!
-//! A call is repeated while nobody can answer it, because coordinators restart and a new leader needs seconds. The setting
-//! `cluster_patience` limits the time. A repeated change has the same idempotency key as the first try (`calls`), so it happens only once.
+//! A call is retried while no coordinator can answer, because restarts and elections take seconds. The setting `cluster_patience`
+//! is the timeout. A retried change keeps its idempotency key (`calls`), so it happens only once.
 
 mod calls;
 mod connect;
@@ -36,9 +35,9 @@ pub use connect::{HomeNode, meet};
 pub use kept::{Kept, parse_token};
 pub use pages::{Go, Listed};
 
-/// How long to wait for an answer that the command does not need.
+/// The timeout of the optional refresh of coordinator addresses.
 const LOOK_TIME: Duration = Duration::from_secs(3);
-/// The largest answer. A page of a thousand rows has about one megabyte, and a status with all notes a little more.
+/// The maximum response size. A page of a thousand rows has about one megabyte, and a status with all notes a little more.
 const ANSWER_MAX: usize = 64 << 20;
 
 pub(crate) type Client = AdminClient<InterceptedService<Channel, Bearer>>;
@@ -56,7 +55,7 @@ pub struct Cluster {
 struct Keeper {
     home: PathBuf,
     login: Kept,
-    /// Nobody has asked for the addresses lately.
+    /// The saved addresses are more than a day old.
     is_old: bool,
     has_looked: AtomicBool,
 }
@@ -79,8 +78,8 @@ impl Keeper {
     }
 }
 
-/// The coordinators' addresses in an answer of the cluster. The one that answered comes first, because only that one may be reachable
-/// from here. None if nothing is readable, for instance in the answer of a later version. The login then keeps its addresses.
+/// Parses the coordinator addresses of a response. The connected one comes first, because it may be the only one reachable from here.
+/// `None` if the list is empty or unparsable, for instance from a later version. The login then keeps its addresses.
 fn nearest_first(coordinators: &[String], connected: Option<Address>) -> Option<Vec<Address>> {
     let others: Vec<Address> = coordinators
         .iter()
@@ -94,7 +93,7 @@ fn nearest_first(coordinators: &[String], connected: Option<Address>) -> Option<
     Some(connected.into_iter().chain(others).take(ADDRESSES_MAX).collect())
 }
 
-/// The field of a refusal that only says that jobs still check the stores.
+/// The `field` of an error that only means that jobs are still checking the stores.
 const CHECKING: &str = "checks";
 
 impl Cluster {
@@ -109,7 +108,7 @@ impl Cluster {
         }
     }
 
-    /// The same cluster. Whenever it reports its coordinators' addresses, the login in `home` is updated.
+    /// Makes this client update the login in `home` whenever the cluster reports its coordinators' addresses.
     pub(crate) fn keeping(self, home: &Path, login: Kept, now: Timestamp) -> Self {
         let keeper = Keeper {
             is_old: login.is_old(home, now),
@@ -123,12 +122,12 @@ impl Cluster {
         }
     }
 
-    /// Reads the coordinators' addresses in an answer, if the answer has any.
+    /// Parses the coordinator addresses of a response, and puts the connected one first.
     pub fn nearest_first(&self, coordinators: &[String]) -> Option<Vec<Address>> {
         nearest_first(coordinators, self.way.connected_to())
     }
 
-    /// Takes the coordinators' addresses from an answer, if the answer has any.
+    /// Updates the saved login with the coordinator addresses of a response, if it has any.
     pub fn hear_of<'a>(&self, coordinators: impl IntoIterator<Item = &'a str>) {
         if let Some(keeper) = &self.keeper {
             let coordinators: Vec<String> = coordinators.into_iter().map(str::to_owned).collect();
@@ -136,8 +135,7 @@ impl Cluster {
         }
     }
 
-    /// Asks for the coordinators' addresses if the first known coordinator did not answer, or if they are a day old.
-    /// The command does not need the answer, so this waits only a moment.
+    /// Refreshes the addresses if the first coordinator did not answer, or if they are a day old. This is optional, so the timeout is short.
     async fn look_for_coordinators(&self) {
         let Some(keeper) = &self.keeper else { return };
         let to = self.way.connected_to();
@@ -153,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// Whether its members sign in with tokens.
+    /// Whether clients authenticate with API tokens.
     pub fn has_tokens(&self) -> bool {
         matches!(self.way, Way::Members { .. })
     }
@@ -166,17 +164,17 @@ impl Cluster {
         &self.name
     }
 
-    /// With what its requests show who asks. None: the connection says it.
+    /// The token that authenticates requests. `None` if the connection itself identifies the caller.
     pub fn token(&self) -> Option<ApiToken> {
         self.way.bearer().into_token()
     }
 
-    /// A channel to whoever answers now, for clients of their own.
+    /// The current channel, for callers that build their own gRPC client.
     pub fn line(&self) -> Channel {
         self.channel().clone()
     }
 
-    /// Goes on to the leader if its address is known, else to another coordinator.
+    /// Switches to the leader if its address is known, else to another coordinator.
     pub fn turn(&self, leader: &str) {
         self.way.turn(leader);
         *self.channel() = self.way.channel();
@@ -194,7 +192,7 @@ impl Cluster {
         Patience::new(self.patience, &self.name, &self.screen)
     }
 
-    /// Repeats a call until the cluster answers or refuses it, or until the patience ends.
+    /// Retries a call until the cluster answers or rejects it, or until the timeout.
     async fn repeat<T>(
         &self,
         mut patience: Patience<'_>,
@@ -210,7 +208,7 @@ impl Cluster {
                 Ok(Err(status)) => self.judge(&status)?,
                 Err(_) => silent(),
             };
-            // A check of a large vault takes longer than any patience. The coordinator has waited some seconds already.
+            // Checking a large vault takes longer than any timeout. No backoff is needed: the coordinator has already waited some seconds.
             if refusal.said && refusal.field == CHECKING {
                 if !std::mem::replace(&mut is_checking, true) {
                     self.screen.note("waiting for the jobs that check the stores; `tresor job list` shows them, and Ctrl-C changes nothing");
@@ -228,7 +226,7 @@ impl Cluster {
         }
     }
 
-    /// Decides about a failure. If it may pass, returns it with the channel to try next. Else returns the error.
+    /// Classifies a failed call. A transient error selects the channel for the retry, and returns `Ok`. A permanent error returns `Err`.
     pub fn judge(&self, status: &Status) -> Result<Refusal, ClusterError> {
         if let Some(untrusted) = self.way.untrusted(status) {
             return Err(untrusted);
@@ -237,15 +235,14 @@ impl Cluster {
         if !refusal.may_pass() {
             return Err(ClusterError::Refused(Box::new(refusal)));
         }
-        // A coordinator that answered but could not help keeps its connection, and the next call goes to another one. A
-        // broken channel connects again by itself.
+        // A coordinator that answered with an error stays connected, so switch to another one. A broken channel reconnects by itself.
         if refusal.said {
             self.turn(&refusal.leader);
         }
         Ok(refusal)
     }
 
-    /// Whether this process has started to run the node of its home, because the process that ran it has ended.
+    /// Whether this process has taken over the home's node, because the process that ran it has exited.
     async fn is_node_now(&self, refusal: &Refusal) -> Result<bool, ClusterError> {
         let Way::Home(node) = &self.way else {
             return Ok(false);
@@ -257,7 +254,7 @@ impl Cluster {
             cluster: self.name.clone(),
             why: error.chain(),
         })?;
-        // The old channel led to the process that has ended. An earlier call of this process may have started the node meanwhile.
+        // The old channel led to the process that exited. An earlier call of this process may have started the node meanwhile.
         *self.channel() = self.way.channel();
         Ok(became)
     }

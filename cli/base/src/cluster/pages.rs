@@ -34,7 +34,7 @@ impl<T> Listed<T> {
         u32::try_from(wanted).expect("a page has at most 1000 rows")
     }
 
-    /// Takes a page. Returns the token for the next one, or none if there are enough rows.
+    /// Appends a page. Returns the next page's token, or `None` at the end of the list or when there are enough rows.
     fn take(
         &mut self,
         page: Vec<T>,
@@ -51,7 +51,7 @@ impl<T> Listed<T> {
         if next.is_empty() {
             return Ok(None);
         }
-        // A page that names itself as the next one would never end.
+        // A page that names itself as the next one would cause an endless loop.
         if next == asked_with {
             return Err(ClusterError::Answer {
                 what: "a page of a list names itself as the next page",
@@ -124,7 +124,7 @@ macro_rules! walks {
     };
 }
 
-// These give rows one by one: a cluster may have a hundred thousand items and a million points.
+// These pass rows to a callback one by one: a cluster may have a hundred thousand items and a million points.
 walks! {
     /// Items by name.
     each_item: list_items(ListItemsRequest) -> items: Item;
@@ -143,7 +143,7 @@ lists! {
     policies: list_policies(ListPoliciesRequest) -> policies: Policy;
     /// Items by name.
     items: list_items(ListItemsRequest) -> items: Item;
-    /// Machines by name.
+    /// VMs by name.
     machines: list_machines(ListMachinesRequest) -> machines: Machine;
     /// Points, the newest first.
     points: list_points(ListPointsRequest) -> points: Point;
@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(listed.page_size(None), 1000);
         let next = listed.take(vec![1, 2], "", String::from("a"), None).unwrap();
         assert_eq!(next.as_deref(), Some("a"));
-        // A page may be empty and not the last: what was in it went away meanwhile.
+        // A page may be empty without being the last, if its rows were deleted meanwhile.
         let next = listed.take(vec![], "a", String::from("b"), None).unwrap();
         assert_eq!(next.as_deref(), Some("b"));
         assert_eq!(listed.take(vec![3], "b", String::new(), None).unwrap(), None);

@@ -1,4 +1,4 @@
-//! How long to repeat a call to a cluster that cannot answer now, and what the person at the terminal reads meanwhile.
+//! Timeouts and backoff for retrying calls to a cluster, and the notice that the user sees meanwhile.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use tresor_vocabulary::pauses::{Backoff, Pauses};
 use crate::human;
 use crate::screen::Screen;
 
-/// The time limit of one try. A change waits for the disks of a majority. If it takes longer, the request is lost.
+/// The timeout of one attempt. A change waits for the disks of a quorum. A request that takes longer counts as lost.
 const TRY_TIME: Duration = Duration::from_secs(15);
-/// The same where a worker looks at disks first. The coordinators wait for it almost as long.
+/// The timeout of one attempt if a worker has to probe disks first. The coordinators wait almost as long for that worker.
 const LONG_TRY_TIME: Duration = Duration::from_secs(28);
-/// The pause between two tries. A new leader needs a second or two, and a person is waiting.
+/// The backoff between attempts. An election takes a second or two, and a user is waiting.
 const PAUSES: Pauses = Pauses {
     first: Duration::from_millis(200),
     longest: Duration::from_secs(3),
 };
 
-/// One call, repeated until it is answered or the patience ends.
+/// The retry state of one call.
 pub(super) struct Patience<'a> {
     whole: Duration,
     of_one: Duration,
@@ -42,7 +42,7 @@ impl<'a> Patience<'a> {
         }
     }
 
-    /// Of a call whose answer needs a worker.
+    /// Uses the longer timeout, for a call whose response needs a worker.
     pub(super) fn of_long_tries(self) -> Self {
         Self {
             of_one: LONG_TRY_TIME,
@@ -50,7 +50,7 @@ impl<'a> Patience<'a> {
         }
     }
 
-    /// The time limit of the next try: the time that is left, but at least a second.
+    /// The timeout of the next attempt: at most the remaining time, but at least a second.
     pub(super) fn of_one_try(&self) -> Duration {
         let left = self.whole.saturating_sub(self.began.elapsed());
         self.of_one.min(left.max(Duration::from_secs(1)))
@@ -60,7 +60,7 @@ impl<'a> Patience<'a> {
         self.began = Instant::now();
     }
 
-    /// Waits before the next try, and tells the person the reason before the first wait. Returns false at once if the patience would end meanwhile.
+    /// Waits before the next attempt, and prints the reason before the first wait. Returns false at once if the wait would pass the timeout.
     pub(super) async fn wait(&mut self, why: &str) -> bool {
         let wait = self.backoff.pause();
         if self.began.elapsed() + wait >= self.whole {

@@ -1,4 +1,4 @@
-//! Reads the value of `--cluster`. Pure.
+//! Parses the value of `--cluster`. Pure.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::str::FromStr;
 use tresor_vocabulary::address::{ADDRESSES_MAX, Address};
 use tresor_vocabulary::ids::is_name;
 
-/// What `--cluster` names.
+/// The value of `--cluster`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// No cluster: commands work in this home.
@@ -16,7 +16,7 @@ pub enum Target {
     Named(String),
     /// The cluster with coordinators at these addresses.
     Members(Vec<Address>),
-    /// The node at this socket on this machine.
+    /// The local node at this Unix socket.
     Socket(PathBuf),
 }
 
@@ -69,13 +69,13 @@ impl fmt::Display for Target {
     }
 }
 
-/// Writes addresses as people type them.
+/// Formats addresses as users type them.
 pub fn list(addresses: &[Address]) -> String {
     let texts: Vec<String> = addresses.iter().map(Address::to_string).collect();
     texts.join(",")
 }
 
-/// Checks the name of a login. The rules are those for vaults, because the name is also a folder's.
+/// Checks the name of a login. The rules are those for vaults, because the name is also a directory name.
 pub fn check_cluster_name(name: &str) -> Result<(), String> {
     if is_name(name) {
         return Ok(());

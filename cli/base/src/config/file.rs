@@ -15,7 +15,7 @@ use crate::otlp::Endpoint;
 
 const FILE_MAX: u64 = 1 << 20;
 
-/// The settings in the file. Unknown keys are errors. Relative paths start at the home.
+/// The settings in the file. Unknown keys are errors. Relative paths are relative to the home.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct FileConfig {
@@ -23,11 +23,11 @@ pub struct FileConfig {
     pub vault: Option<String>,
     /// The cluster that commands work with: the name of a login, addresses, or a socket.
     pub cluster: Option<String>,
-    /// How long to repeat calls to a cluster that does not answer: "30s".
+    /// How long to retry calls to an unreachable cluster: "30s".
     pub cluster_patience: Option<String>,
-    /// What is logged: a level (off, error, warn, info, debug, trace) or a filter.
+    /// The log level (off, error, warn, info, debug, trace) or a filter.
     pub log: Option<String>,
-    /// How log lines look: human or json.
+    /// `human` or `json`.
     pub log_format: Option<String>,
     /// Where to send spans: the URL of an OpenTelemetry collector.
     pub otlp: Option<String>,
@@ -39,9 +39,9 @@ pub struct FileConfig {
     pub cores: Option<usize>,
     /// The zstd level for data, 1 to 19. Default: 1.
     pub(crate) compression_level: Option<i32>,
-    /// How machines that run on this host are backed up.
+    /// Settings for backups of VMs on this host.
     pub machines: MachinesTable,
-    /// How to reach stores, by URL. The longest key that begins a vault's URL counts.
+    /// Connection settings of stores, by URL. The longest key that is a prefix of a vault's URL applies.
     pub stores: BTreeMap<String, StoreTable>,
 }
 
@@ -68,16 +68,13 @@ impl FileConfig {
         }
     }
 
-    /// Reads its text.
-    ///
-    /// # Errors
-    /// [`CliError::Settings`] with line and cause. It does not repeat the line, because the line may contain a secret.
+    /// Parses the file's text. The error gives the line number and the cause, but not the line, which may contain a secret.
     pub fn parse(text: &str, path: &Path) -> Result<Self, CliError> {
         toml::from_str(text).map_err(|error| {
             let line = error.span().map_or(1, |span| {
                 text.bytes().take(span.start).filter(|b| *b == b'\n').count() + 1
             });
-            // The parser takes such a character for a part of a name or value, but a person sees nothing wrong.
+            // The parser treats an invisible or look-alike character as part of a name or value, and the user cannot see it.
             let odd = text
                 .lines()
                 .nth(line - 1)
@@ -141,7 +138,7 @@ fn without_value(message: &str) -> String {
     }
 }
 
-/// The parser's word for a kind of value, as people write it.
+/// Translates the parser's type name into words for users.
 fn in_words(expected: &str) -> &str {
     match expected {
         "usize" | "u32" => "a whole number from 0, without quotes",

@@ -1,4 +1,4 @@
-//! `[machines]`: how workers back up machines that run on their host.
+//! `[machines]`: how workers back up the VMs on their host.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,35 +14,34 @@ use super::{Picker, Setting, Shown};
 
 /// The socket at which the guard service of a host starts a guard for each connection.
 const GUARD_SOCKET: &str = "/run/tresor-guard/socket";
-/// The same for processes that serve recovery points.
+/// The corresponding socket for processes that serve recovery points.
 const SERVE_SOCKET: &str = "/run/tresor-serve/socket";
-/// The libvirt of this host, and the sockets of its two kinds of daemon.
+/// The URI of the system libvirt, and the sockets of its monolithic and modular daemons.
 const SYSTEM: &str = "qemu:///system";
 const SYSTEM_SOCKETS: [&str; 2] = ["/run/libvirt/libvirt-sock", "/run/libvirt/virtqemud-sock"];
-/// The longest that a freeze may take at all.
+/// The upper bound of `freeze_max`.
 const FREEZE_MAX_MAX: Duration = Duration::from_secs(600);
 const SCRATCH_FREE: u64 = 10;
 const JOB_MAX: Duration = Duration::from_secs(12 * 3600);
-/// The longest that a job may run at all: whoever waits for a migration waits for it.
+/// The upper bound of `job_max`. A migration of the VM has to wait for the job.
 const JOB_MAX_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// What the file may say.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MachinesTable {
-    /// libvirt's connection; default: a home uses that of its host, and a worker of a cluster none.
+    /// The libvirt URI. By default a home uses its host's libvirt, and a worker of a cluster uses none.
     uri: Option<String>,
-    /// Where scratch files go; default: the folder that libvirt makes for each machine.
+    /// The directory for scratch files. Default: the directory that libvirt creates for each VM.
     scratch: Option<PathBuf>,
-    /// What has to be free there, in percent of the disks.
+    /// The required free scratch space, in percent of the disks' total size.
     scratch_free: Option<String>,
-    /// The longest job.
+    /// The time limit of a backup job.
     job_max: Option<String>,
-    /// The longest freeze.
+    /// The time limit of a freeze.
     freeze_max: Option<String>,
-    /// Where bitmaps are kept.
+    /// Where dirty bitmaps are kept.
     bitmaps: Option<String>,
-    /// The folder of the hooks.
+    /// The hook directory.
     hooks: Option<PathBuf>,
 }
 
@@ -90,7 +89,7 @@ fn parse_bitmaps(text: &str) -> Result<Bitmaps, String> {
         .ok_or_else(|| format!("{text:?}: use auto, memory, images or off"))
 }
 
-/// Whether libvirt lets this user in without asking for a password.
+/// Whether this user can connect to libvirt without a password prompt.
 fn may_use_libvirt() -> bool {
     let groups = std::fs::read_to_string("/etc/group").unwrap_or_default();
     let libvirt = groups
@@ -119,7 +118,7 @@ impl MachinesTable {
 impl Machines {
     pub(super) fn pick(picker: &mut Picker<'_>, file: MachinesTable, home: &Path) -> Self {
         let given = |text: &str| Ok(Some(text.to_owned()));
-        // What is wrong with the file's is among its problems already.
+        // `problems` has already reported invalid values in the file.
         let free = file.scratch_free.as_deref().and_then(|text| parse_percent(text).ok());
         let longest = file.job_max.as_deref().and_then(|text| parse_job_max(text).ok());
         let freeze = file.freeze_max.as_deref().and_then(|text| parse_freeze_max(text).ok());
@@ -166,7 +165,7 @@ impl Machines {
         ]
     }
 
-    /// The same for a home, which finds the libvirt of its host by itself. Every command of a home asks libvirt, so it must not ask for a password.
+    /// These settings for a home, which detects its host's libvirt. Every command of a home calls libvirt, so libvirt must not prompt for a password.
     pub fn of_home(&self) -> Self {
         match SYSTEM_SOCKETS.iter().any(|socket| Path::new(socket).exists()) && may_use_libvirt() {
             true => self.or_system(),
@@ -174,30 +173,28 @@ impl Machines {
         }
     }
 
-    /// The same with the libvirt of this host, unless the settings name a connection.
+    /// These settings with the system libvirt as the default URI.
     pub fn or_system(&self) -> Self {
         let mut machines = self.clone();
         machines.uri.value.get_or_insert_with(|| SYSTEM.to_owned());
         machines
     }
 
-    /// Where bitmaps are kept.
     pub fn bitmaps(&self) -> Bitmaps {
         self.bitmaps.value
     }
 
-    /// libvirt on this host, unless its machines are not to be seen.
+    /// The libvirt connection. `None` if the URI is unset or `off`.
     pub fn hypervisor(&self) -> Option<Virsh> {
         let uri = self.uri.value.as_ref().filter(|uri| *uri != "off");
         uri.map(Virsh::new)
     }
 
-    /// The folder of the hooks.
     pub fn hooks(&self) -> &Path {
         &self.hooks.value
     }
 
-    /// What a worker is told of the machines on its host.
+    /// The worker's configuration for the VMs on its host.
     pub fn live(&self, home: &Path) -> LiveConfig {
         LiveConfig {
             hypervisor: self.hypervisor().map(|virsh| Arc::new(virsh) as Arc<dyn Hypervisor>),
@@ -212,12 +209,12 @@ impl Machines {
     }
 }
 
-/// Where a worker gets processes that serve recovery points.
+/// The launcher of detached processes that serve recovery points.
 pub fn servers(home: &Path) -> Apart {
     apart(SERVE_SOCKET, "serve", home)
 }
 
-/// Processes that a service of this host starts, or this program by that verb of `tresor worker`.
+/// A launcher of detached processes. It uses the host's service at `socket`, or else runs this subcommand of `tresor worker`.
 fn apart(socket: &str, verb: &str, home: &Path) -> Apart {
     let words = ["worker", verb, "--home"].map(Into::into);
     let command = std::env::current_exe().ok().map(|program| {

@@ -1,4 +1,4 @@
-//! Finds each setting, and remembers its origin. Options count before the environment, the environment before `HOME/config.toml`, and that before defaults.
+//! Resolves each setting, and records its origin. Precedence, highest first: options, environment, `HOME/config.toml`, defaults.
 
 pub mod address;
 mod file;
@@ -26,7 +26,7 @@ pub use machines::servers;
 pub use stores::{StoreTable, StoreTables, read_bytes, read_small, read_text};
 use values::{parse_cores, parse_level, parse_log_format, parse_patience, parse_target};
 
-/// How long to repeat calls to a cluster that does not answer. Restarts and elections take seconds.
+/// How long to retry calls to an unreachable cluster. Restarts and elections take seconds.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -91,7 +91,7 @@ impl Origin {
     }
 }
 
-/// Picks the value that counts, and collects all errors.
+/// Picks the value with the highest precedence, and collects all errors.
 struct Picker<'a> {
     env: &'a dyn Fn(&str) -> Option<OsString>,
     problems: Vec<String>,
@@ -172,10 +172,7 @@ pub fn home(args: &GlobalArgs, env: &dyn Fn(&str) -> Option<OsString>) -> Result
     }
 }
 
-/// Resolves all settings.
-///
-/// # Errors
-/// [`CliError::Settings`] with all errors, in the file and elsewhere.
+/// Resolves all settings. [`CliError::Settings`] lists all errors at once, from the file and elsewhere.
 pub fn resolve(
     home: Setting<PathBuf>,
     args: &GlobalArgs,
@@ -235,7 +232,7 @@ pub fn resolve(
     let parse = |text: &str| text.parse().map(Some);
     let in_file = file.otlp.as_deref().and_then(|text| text.parse().ok()).map(Some);
     let otlp = picker.pick(option, Endpoint::VARIABLE, parse, in_file, || None);
-    // As in the environment, an empty path names nothing.
+    // As in the environment, an empty path counts as unset.
     let relative_to_home = |path: Option<PathBuf>| {
         let path = path.filter(|path| !path.as_os_str().is_empty())?;
         Some(home.value.join(path))

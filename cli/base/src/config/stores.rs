@@ -1,4 +1,4 @@
-//! `[stores."URL"]`: how to reach a store. Secrets are in files that this table names.
+//! `[stores."URL"]`: connection settings of a store. Secrets are in files that this table names.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,7 +19,7 @@ use crate::error::CliError;
 
 /// Largest secret or certificate file.
 const SECRET_MAX: usize = 256 << 10;
-/// Bounds of the time that a store may take to answer.
+/// The allowed range of `request_timeout`.
 const TIMEOUTS: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
 
 const RETRIES_MAX: u32 = 20;
@@ -33,7 +33,7 @@ const GOOGLE_FILES: [&str; 4] = [
     "GOOGLE_APPLICATION_CREDENTIALS",
 ];
 
-/// How to reach a store. Missing values come from the environment (`AWS_…`, `AZURE_…`, `GOOGLE_…`) or from the machine's role.
+/// Connection settings of a store. Missing values come from the environment (`AWS_…`, `AZURE_…`, `GOOGLE_…`) or from the instance role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StoreTable {
@@ -62,16 +62,16 @@ pub struct StoreTable {
     /// Sends requests without a signature.
     #[serde(skip_serializing_if = "Option::is_none")]
     skip_signature: Option<bool>,
-    /// Puts the bucket into the host's name.
+    /// Uses virtual-hosted addressing: the bucket is part of the host name.
     #[serde(skip_serializing_if = "Option::is_none")]
     virtual_hosted: Option<bool>,
-    /// Asks the store to refuse an object name that exists.
+    /// Uses conditional writes, so the store rejects an object name that exists.
     #[serde(skip_serializing_if = "Option::is_none")]
     create_only: Option<bool>,
     /// How long the store may take to answer, and how long a transfer may make no progress: "30s", "5m".
     #[serde(skip_serializing_if = "Option::is_none")]
     request_timeout: Option<String>,
-    /// How often to repeat a request after an error that may pass, 0 to 20. By default, as often as four minutes allow.
+    /// How often to retry a request after a transient error, 0 to 20. By default, as often as four minutes allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     retries_max: Option<u32>,
 }
@@ -111,7 +111,7 @@ impl StoreTable {
         (self.access_key_id.as_deref(), files.collect())
     }
 
-    /// The options for the store at `url`. `variable` reads a variable of the environment.
+    /// The credential and certificate files of the store at `url`. `variable` reads an environment variable.
     fn files(&self, url: &str, home: &Path, variable: impl Fn(&'static str) -> Option<OsString>) -> Vec<PathBuf> {
         let (_, mut files) = self.guarded(home);
         files.extend(self.ca_certificates_file.iter().map(|path| home.join(path)));
@@ -121,7 +121,7 @@ impl StoreTable {
         files
     }
 
-    /// The same table, with the contents of its files.
+    /// Builds the store's configuration from this table and the files that it names.
     fn open(&self, home: &Path) -> Result<StoreConfig, CliError> {
         let (_, mut named) = self.guarded(Path::new(""));
         named.extend(self.ca_certificates_file.clone());
@@ -168,7 +168,7 @@ impl StoreTable {
 pub struct StoreTables {
     tables: BTreeMap<String, StoreTable>,
     home: PathBuf,
-    /// Limits the traffic of all stores that this value opened. Jobs of a worker have their own limits.
+    /// Throttles all stores that this value opened. Jobs of a worker have their own limits.
     throttle: Arc<Throttle>,
 }
 
@@ -181,17 +181,17 @@ impl StoreTables {
         }
     }
 
-    /// Limits the traffic of all stores together from now on, also of open ones.
+    /// Sets the combined rate limit of all stores, including those already open.
     pub fn limit(&self, rates: Rates) {
         self.throttle.set(rates);
     }
 
-    /// The address of the service with a store, if the table has one.
+    /// The store's endpoint, if its table has one.
     pub fn endpoint(&self, url: &str) -> Option<&str> {
         self.of(url)?.endpoint.as_deref()
     }
 
-    /// Says for people how a bucket is reached, by its table or the environment. None for a folder, or if nothing is set.
+    /// Describes a bucket's endpoint and region for users, from its table or the environment. `None` for a directory, or if neither is set.
     pub fn reached_by(&self, url: &str) -> Option<String> {
         let variables: [&[&str]; 2] = match url.split_once("://")?.0 {
             "s3" => [
@@ -212,7 +212,7 @@ impl StoreTables {
         (!how.is_empty()).then(|| format!("{url}{how}"))
     }
 
-    /// The table for a store. Of several, the longest URL counts that ends at a slash of the store's path.
+    /// The table with the longest URL that is a prefix of `url`. The prefix must end at a path separator.
     fn of(&self, url: &str) -> Option<&StoreTable> {
         let url = url.trim_end_matches('/');
         let fits = |prefix: &str| {
@@ -244,20 +244,19 @@ impl Stores for StoreTables {
     }
 }
 
-/// Reads a small text file unchanged. Its text is cleared from memory when dropped.
+/// Reads a small text file unchanged. The text is zeroized on drop.
 pub fn read_small(path: &Path) -> Result<Zeroizing<String>, CliError> {
     let bytes = read_bytes(path)?;
     let text = std::str::from_utf8(&bytes).map_err(|_| unreadable(path, "it is not UTF-8"))?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-/// As [`read_small`], but drops a byte order mark, and reads UTF-16 if the mark says so. Do not use it for passphrases,
-/// because a mark may be part of an old passphrase.
+/// As [`read_small`], but strips a byte order mark, and decodes UTF-16 if marked. Not for passphrases: an old one may include the mark.
 pub fn read_text(path: &Path) -> Result<Zeroizing<String>, CliError> {
     decode_whole(&read_bytes(path)?).map_err(|why| unreadable(path, why))
 }
 
-/// A credential: the text of the file, without blanks and line breaks around it.
+/// Reads a credential: the text of the file, without surrounding whitespace.
 fn read_word(path: &Path) -> Result<Zeroizing<String>, CliError> {
     let text = read_text(path)?;
     match text.trim() {
@@ -270,7 +269,7 @@ fn unreadable(path: &Path, why: impl Into<Box<dyn std::error::Error + Send + Syn
     CliError::file("read", path)(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
 }
 
-/// The bytes of a small file. They are cleared from memory when dropped.
+/// Reads a small file. The bytes are zeroized on drop.
 pub fn read_bytes(path: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
     let read = File::open(path).and_then(|file| durable::read(&file, SECRET_MAX));
     let read = read.map_err(CliError::file("read", path))?;

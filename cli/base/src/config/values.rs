@@ -1,4 +1,4 @@
-//! The forms and limits of some settings.
+//! Parsers and bounds of some settings.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use super::address::Target;
 use crate::args::LogFormat;
 
 const CORES_MAX: usize = 1024;
-/// The zstd levels that are worth their time.
+/// The zstd levels that are worth their CPU time.
 const COMPRESSION_LEVELS: std::ops::RangeInclusive<i32> = 1..=19;
-/// The longest patience with a cluster: nobody waits at a terminal for more than an hour.
+/// The upper bound of `cluster_patience`: nobody waits at a terminal for more than an hour.
 const PATIENCE_MAX: Duration = Duration::from_secs(3600);
 
 pub(super) fn parse_log_format(word: &str) -> Result<LogFormat, String> {

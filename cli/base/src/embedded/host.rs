@@ -38,18 +38,18 @@ use crate::signals::Interrupts;
 
 /// The address of the node's coordinator. Nothing listens there.
 const NOWHERE: &str = "localhost:1";
-/// How often to check whether jobs of other commands have ended.
+/// The poll interval while waiting for jobs of other commands.
 const LOOK: Duration = Duration::from_millis(50);
 /// How long a job that is ready may wait for the node's worker.
 const TURN: Duration = Duration::from_secs(2);
-/// How long to wait for catalogues without telling the person. A store nearby has them by then.
+/// How long to wait for catalogue uploads without a notice. Uploads to a nearby store finish by then.
 const SILENT: Duration = Duration::from_secs(3);
-/// The longest wait for catalogues. Nobody asked for them, and the store may be away. The next command writes them.
+/// The timeout for catalogue uploads. The user did not ask for them, and the store may be offline. The next command uploads them.
 const CATALOGUES_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub struct Serving {
-    /// What the node starts by itself.
+    /// The maintenance that the node starts automatically.
     pub upkeep: Upkeep,
     pub works: bool,
     /// The address for metrics and health checks.
@@ -81,7 +81,7 @@ pub struct Host {
     metrics: Arc<Metrics>,
     stop_working: CancellationToken,
     ballast: PathBuf,
-    /// The lock of the node. It is released when everything else has ended.
+    /// The node's lock. It is the last field, so it is released last.
     _lock: Lock,
 }
 
@@ -118,14 +118,14 @@ impl Channels for Inside {
     fn skip(&self) {}
 }
 
-/// Makes the node's coordinator, if there is none. Returns whether it did.
+/// Bootstraps the node's coordinator, if there is none. Returns whether it did.
 pub async fn found(place: &Place) -> Result<bool, CliError> {
     let folder = place.coordinator();
     let wrong = |error| failed("could not open the node of this home", error);
     if folder.is_made().map_err(wrong)? {
         return Ok(false);
     }
-    // Usually somebody interrupted the command before it wrote the identity. Then no other process knows of this node.
+    // Usually a command was interrupted before it wrote the identity. Then no other process knows of this node.
     if let Some(aside) = folder.set_half_made_aside().map_err(wrong)? {
         tracing::warn!(folder = %aside.display(), "moved the parts of an unfinished node aside");
     }
@@ -144,8 +144,8 @@ pub async fn found(place: &Place) -> Result<bool, CliError> {
 }
 
 impl Host {
-    /// Starts the coordinator and the worker. In a node for one command, this ends restores and verifies of earlier
-    /// processes, except those in `awaited` and what a process of its own still serves.
+    /// Starts the coordinator and the worker. A node for one command ends the restores and verifies of earlier processes.
+    /// It spares the jobs in `awaited`, and those that a detached process still serves.
     pub async fn start(
         settings: &Settings,
         place: &Place,
@@ -154,11 +154,11 @@ impl Host {
         awaited: &BTreeSet<JobId>,
     ) -> Result<Self, CliError> {
         let home = &settings.home.value;
-        // The log may lie on a full disk.
+        // The Raft log may be on a full disk.
         reserve_file::settle(&place.ballast());
         let (doorway, inside) = doorway();
         let local = match local::listen(&place.socket()) {
-            // Without a worker, other commands would wait for nothing. Without a socket, they wait until this command ends.
+            // Without a worker, other commands would wait in vain for their jobs. Without a socket, they wait until this command ends.
             Ok(_) if !how.works => None,
             Ok(local) => Some(local),
             // A single command can do without the socket, but `tresor node start` cannot.
@@ -191,7 +191,7 @@ impl Host {
         let (folder, stop) = (place.coordinator(), stop_serving.clone());
         let mut serving = tokio::spawn(async move {
             let ready = move |_: &process::Bound, handle: &Handle| {
-                // The receiver is gone if the start was given up.
+                // The receiver is gone if the start was cancelled.
                 let _ = tell.send(handle.clone());
             };
             Box::pin(process::serve(&folder, serve, Some(embedding), ready, stop)).await
@@ -200,7 +200,7 @@ impl Host {
             Ok(handle) = told => handle,
             ended = &mut serving => return Err(ended_early(ended)),
         };
-        // Not what is applied: a killed process may have left a job in the log that is applied in a moment.
+        // Use the last log index, not the applied one: a killed process may have logged a job that is not applied yet.
         let began = handle.logged();
         let mut host = Self {
             doorway,
@@ -249,7 +249,7 @@ impl Host {
             .await
             .map_err(|error| failed("could not start the node of this home", error))?;
         if self.upkeep == Upkeep::Own {
-            // A machine may run from a point, though the command that started it has ended.
+            // A VM may still run from a point, although the command that started it has exited.
             let served = tresor_worker::processes::left(&place.worker()).await;
             let served = served.map_err(|error| failed("could not start the node of this home", error))?;
             let ending = embedded::end_leftovers(&self.handle, &(awaited | &served)).await;
@@ -272,7 +272,7 @@ impl Host {
         Ok(())
     }
 
-    /// Where a vault lies as the node knows it: its main store first.
+    /// The URLs of a vault's stores in the node's state, the main store first.
     pub fn urls_of(&self, vault: VaultId) -> Vec<String> {
         self.handle
             .read(|state| state.urls_of(vault).map(str::to_owned).collect())
@@ -283,7 +283,7 @@ impl Host {
         embedded::claim_of(&self.handle, vault)
     }
 
-    /// The job that claims a vault, if one waits or runs.
+    /// The queued or running job that claims a vault, if any.
     pub fn claiming(&self, vault: VaultId) -> Option<JobId> {
         self.handle.read(|state| state.open_upkeep(vault, true))
     }
@@ -307,8 +307,7 @@ impl Host {
         ended_early((&mut self.serving).await)
     }
 
-    /// Stops the coordinator and the worker. First waits for running jobs of other commands, unless `at_once`. This
-    /// process lends the keys of the vaults in `lent`.
+    /// Stops the coordinator and the worker. Unless `at_once`, first waits for other commands' jobs. `lent` lists the vaults with lent keys.
     pub async fn leave(mut self, screen: &Screen, at_once: bool, lent: &BTreeSet<VaultId>) -> Result<(), CliError> {
         if let Some(working) = self.working.take() {
             if !at_once {
@@ -329,12 +328,12 @@ impl Host {
             Ok(result) => result.map_err(|error| failed("the node has failed", error))?,
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),
         }
-        // This command may have freed the space for it.
+        // This command may have freed enough space for the reserve file.
         reserve_file::settle(&self.ballast);
         Ok(())
     }
 
-    /// Waits until the jobs of other commands are done, and tells the person so. For catalogues, which nobody asked for, it waits only a limited time.
+    /// Waits for the jobs of other commands, and prints a notice. Catalogue uploads get a timeout, because the user did not ask for them.
     async fn wait_for_guests(&self, screen: &Screen, lent: &BTreeSet<VaultId>) {
         if let Err(error) = embedded::begin_catalogues(&self.handle, lent).await {
             tracing::warn!(%error, "could not write the newest catalogues yet");
@@ -365,7 +364,7 @@ impl Host {
                     }
                 }
             }
-            // A job ends with an entry in the log. The time limits end without one.
+            // The end of a job adds a log entry, but a timeout does not, so poll as well.
             tokio::select! {
                 _ = applied.changed() => {}
                 () = tokio::time::sleep(LOOK) => {}
@@ -374,7 +373,7 @@ impl Host {
     }
 }
 
-/// What a process that runs the node waits for after its own command.
+/// What the node still waits for after the command of its process has finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WaitsFor {
     Nothing,
@@ -385,7 +384,7 @@ enum WaitsFor {
     Catalogues(usize),
 }
 
-/// `waited` is the whole waiting time. `idle` is the last part of it in which nothing ran.
+/// `waited` is the total wait so far. `idle` is the time since a job last ran.
 fn waits_for(under_way: UnderWay, waited: Duration, idle: Duration) -> WaitsFor {
     let UnderWay {
         running,
@@ -393,7 +392,7 @@ fn waits_for(under_way: UnderWay, waited: Duration, idle: Duration) -> WaitsFor 
         catalogues,
     } = under_way;
     let asked = (running + due).saturating_sub(catalogues);
-    // A job that our worker can do gets it within moments. If it still waits, our worker cannot do it.
+    // The local worker leases a job within moments if it can run it. So a job that is still queued is one that it cannot run.
     if running == 0 && (due == 0 || idle > TURN) {
         WaitsFor::Nothing
     } else if asked > 0 {
@@ -444,7 +443,7 @@ mod tests {
         assert_eq!(waits_for(jobs(0, 0, 0), moment, moment), WaitsFor::Nothing);
         assert_eq!(waits_for(jobs(1, 1, 1), moment, moment), WaitsFor::Guests(1));
         assert_eq!(waits_for(jobs(1, 0, 0), long, moment), WaitsFor::Guests(1));
-        // What no worker takes is for none of ours.
+        // A job that stays queued is one that the local worker cannot run.
         assert_eq!(waits_for(jobs(0, 1, 0), moment, moment), WaitsFor::Guests(1));
         assert_eq!(waits_for(jobs(0, 1, 0), long, long), WaitsFor::Nothing);
         assert_eq!(waits_for(jobs(1, 0, 1), moment, moment), WaitsFor::Moment);

@@ -1,16 +1,15 @@
 //! The node of a home: a coordinator and a worker in one process, without a network.
 //!
-//! The first command that writes something in a home makes the node. `tresor node start` runs it all the time:
-//! schedules run, and other commands use its socket. Without such a process, each command runs the node itself, with
-//! the same state and services. Then the node starts nothing that nobody asked for.
+//! The first command that writes in a home creates the node. `tresor node start` runs it as a daemon: schedules run, and other commands
+//! use its socket. Without a daemon, each command runs the node itself, with the same state and services, but starts no unrequested jobs.
 //!
 //! ```text
-//! node/lock           who is the node now
-//! node/wanted         a `tresor node start` waits for it
-//! node/socket         for guests
-//! node/coordinator/   its state
-//! node/worker/        its chunk indexes, and the list of disks that are not restored completely
-//! node/ballast        room for its state if the disk is full
+//! node/lock           held by the process that runs the node
+//! node/wanted         a `tresor node start` waits for the lock
+//! node/socket         for other commands
+//! node/coordinator/   the coordinator's state
+//! node/worker/        chunk indexes, and the list of partly restored disks
+//! node/ballast        reserved space for the state, in case the disk fills up
 //! ```
 
 mod host;
@@ -38,21 +37,18 @@ pub use place::Place;
 pub const MADE: &str =
     "this home now has a node, which keeps its state; schedules run only while `tresor node start` runs";
 const PAUSE: Duration = Duration::from_millis(30);
-/// How long `tresor node start` waits for a command without saying so.
+/// How long `tresor node start` waits for the lock before it prints a notice.
 const SILENT: Duration = Duration::from_secs(5);
 
 /// Which process runs the node.
 pub enum Found {
-    /// This process may run it, while it holds the lock.
+    /// This process holds the lock, and may run the node.
     Host(Lock),
-    /// Another process runs it. `is_brief` says that it does so for one command only.
+    /// Another process runs the node. With `is_brief`, it does so for one command only.
     Guest { is_brief: bool },
 }
 
-/// Takes the lock of the node, or finds the process that holds it.
-///
-/// # Errors
-/// [`ControlError::Busy`] with the holder, if it opens no socket within `patience`.
+/// Takes the node's lock, or finds its holder. Fails with [`ControlError::Busy`] if the holder opens no socket within `patience`.
 pub async fn find(place: &Place, verb: &str, patience: Duration) -> Result<Found, CliError> {
     place.prepare()?;
     let began = Instant::now();
@@ -70,10 +66,8 @@ pub async fn find(place: &Place, verb: &str, patience: Duration) -> Result<Found
     }
 }
 
-/// Takes the lock of the node for `tresor node start`. Waits for commands that run the node themselves, and says so if one takes long.
-///
-/// # Errors
-/// [`ControlError::Busy`] if another `tresor node start` holds it.
+/// Takes the node's lock for `tresor node start`. Waits for commands that run the node themselves, with a notice if one takes long.
+/// Fails with [`ControlError::Busy`] if another `tresor node start` holds the lock.
 pub async fn become_node(place: &Place, screen: &Screen) -> Result<Lock, CliError> {
     place.prepare()?;
     let (began, mut is_told) = (Instant::now(), false);

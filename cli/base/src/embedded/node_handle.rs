@@ -1,7 +1,7 @@
-//! The relation of this process to the node of its home: it runs the node, or it is a guest of the process that does.
+//! This process's handle to the node of its home. The process either runs the node, or is a client of the process that does.
 //!
-//! If that process ends, its guests look again. One of them gets the lock and runs the node, and the others use its
-//! socket. Requests have idempotency keys, and the log has the jobs, so every guest goes on where it was.
+//! If that process exits, its clients compete for the lock. The winner runs the node, and the others use its socket.
+//! Requests have idempotency keys, and the log has the jobs, so every client resumes where it was.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -33,18 +33,18 @@ pub enum Access {
     /// Through the socket of the process that runs the node.
     Guest {
         socket: PathBuf,
-        /// That process runs the node for one command only. Then nobody tries a failed job again.
+        /// That process runs the node for one command only, so failed jobs are not retried.
         is_brief: bool,
     },
     /// This process runs the node.
     Host {
         doorway: Doorway,
-        /// The newest log entry when this process started to run the node. Jobs up to this number belong to earlier processes.
+        /// The last log index when this process started the node. Jobs up to this number belong to earlier processes.
         began: u64,
     },
 }
 
-/// This process's place at the node of its home.
+/// This process's handle to the node of its home.
 pub struct Seat {
     place: Place,
     settings: Settings,
@@ -73,18 +73,17 @@ impl Drop for Lending {
     }
 }
 
-/// A key for the node.
 pub struct ToLend {
     pub vault: VaultId,
     pub key: Key,
-    /// How the key follows from the passphrase of a vault that the node is about to make.
+    /// The key derivation parameters, for a passphrase vault that the node is about to create.
     pub passphrase: Option<PassphraseSlot>,
-    /// The former secret of the same key slot. Whoever lends that one then lends this key.
+    /// The previous secret of the same key slot. This key replaces it in existing loans.
     pub replaces: Option<Key>,
 }
 
 impl ToLend {
-    /// The key of a vault that exists.
+    /// The key of an existing vault.
     pub fn new(vault: VaultId, key: Key) -> Self {
         Self {
             vault,
@@ -106,12 +105,12 @@ impl ToLend {
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code panics half way while it holds one of these locks.
+    // No code panics while it holds one of these locks.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Seat {
-    /// Takes a place at the node for a verb. `works` says whether the verb needs the worker.
+    /// `works` says whether the command needs the worker.
     pub fn new(
         settings: &Settings,
         screen: &Screen,
@@ -133,7 +132,7 @@ impl Seat {
         }
     }
 
-    /// The same place, with the node that this process runs.
+    /// Attaches the node that this process runs.
     pub fn with(self, host: Host) -> Self {
         Self {
             host: tokio::sync::Mutex::new(Some(host)),
@@ -145,19 +144,19 @@ impl Seat {
         locked(&self.access).clone()
     }
 
-    /// Remembers that this process waits for a job. If this process starts to run the node, it does not end that job.
+    /// Records that this process waits for a job. If this process takes over the node, it does not end that job.
     pub fn awaits(&self, job: u64) {
         locked(&self.awaited).insert(JobId(job));
     }
 
-    /// Lends the node the key of a vault while this process keeps its place. If another process starts to run the node, it gets the key, too.
+    /// Lends the node a vault key while this handle lives. If another process takes over the node, that process gets the key, too.
     pub async fn lend(self: &Arc<Self>, node: &Cluster, key: ToLend) -> Result<(), CliError> {
         let vault = key.vault;
         let mut lent = node.lend_key(key.request()).await?;
         let seat = Arc::downgrade(self);
         let lending = tokio::spawn(async move {
             loop {
-                // The node sends one message when it has the key. Then the stream ends only with the process that runs the node.
+                // The node acknowledges the key with one message. After that, the stream ends only when the node's process exits.
                 while let Ok(Some(_)) = lent.message().await {}
                 lent = loop {
                     sleep(PAUSE).await;
@@ -174,7 +173,7 @@ impl Seat {
         Ok(())
     }
 
-    /// Takes a key back, because nobody needs it any more.
+    /// Ends the loan of a key that is no longer needed.
     pub fn take_back(&self, vault: VaultId) {
         locked(&self.lent).remove(&vault);
     }
@@ -191,7 +190,7 @@ impl Seat {
         }
     }
 
-    /// Hands the node over to a `tresor node start` that waits for it. Jobs go on there. Returns whether one did.
+    /// Hands the node over to a waiting `tresor node start`, where the jobs continue. Returns whether it did.
     pub async fn hand_over(&self) -> Result<bool, CliError> {
         let mut host = self.host.lock().await;
         if host.is_none() || !self.place.take_wish() {
@@ -233,7 +232,7 @@ impl HomeNode for Seat {
         }
         let lock = match self.place.take(self.verb) {
             Ok(lock) => lock,
-            // The next process is about to open its socket or has done so, or the last one has not quite ended.
+            // The next process is about to open its socket or has done so, or the previous process is still exiting.
             Err(ControlError::Busy { holder }) => {
                 *locked(&self.access) = Access::Guest {
                     socket: self.place.socket(),

@@ -1,4 +1,4 @@
-//! The node's folder, and the lock that says which process runs the node.
+//! The node's directory, and the lock that says which process runs the node.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -15,10 +15,10 @@ use tresor_worker::unfinished::Unfinished;
 use crate::error::CliError;
 use crate::human;
 
-/// The verb of a process that runs the node all the time.
+/// The command that runs the node as a daemon.
 pub(super) const START: &str = "node start";
 
-/// Whether the holder of the lock is `tresor node start`, and not a command. `holder` is the text in the lock file.
+/// Whether `tresor node start` holds the lock, rather than a short-lived command. `holder` is the text in the lock file.
 pub(super) fn serves_on(holder: &str) -> bool {
     holder.contains(&format!("`tresor {START}`"))
 }
@@ -39,17 +39,16 @@ impl Place {
         Folder::new(self.root.join("coordinator"))
     }
 
-    /// The folder of its worker.
     pub fn worker(&self) -> PathBuf {
         self.root.join("worker")
     }
 
-    /// Disks that commands and the worker of this home have begun to restore in place. They share the list, because either may finish what the other has begun.
+    /// Disks whose in-place restore is unfinished. Commands and the home's worker share the list, because either may finish the other's restore.
     pub fn unfinished(&self) -> Unfinished {
         Unfinished::of(&self.worker())
     }
 
-    /// The worker's chunk indexes: one folder for each vault.
+    /// The worker's chunk indexes: one directory for each vault.
     pub fn indexes(&self) -> PathBuf {
         self.worker().join("index")
     }
@@ -62,13 +61,13 @@ impl Place {
         self.root.join("ballast")
     }
 
-    /// Makes the node's folder. Only the owner may enter it.
+    /// Creates the node's directory with mode 0700.
     pub(super) fn prepare(&self) -> Result<(), CliError> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.root);
         made.map_err(CliError::file("make", &self.root))
     }
 
-    /// Saves the node's place, to recognise a home that was moved or copied.
+    /// Records the node's host and path, to detect a home that was moved or copied.
     pub fn settle_in(&self) -> Result<(), CliError> {
         let path = self.root.join("place");
         // This must be durable before the rest of the node. Else the node would look like a copy.
@@ -77,7 +76,7 @@ impl Place {
         written.map_err(CliError::file("write", &path))
     }
 
-    /// The home in which the node was made, if it is another one than now.
+    /// The home in which the node was created, if the home has been moved or copied since.
     pub fn made_elsewhere(&self) -> Result<Option<String>, CliError> {
         let path = self.root.join("place");
         let was = match std::fs::read_to_string(&path) {
@@ -116,26 +115,23 @@ impl Place {
         Ok(format!("{}\n{}\n", identity.machine, identity.folder.display()))
     }
 
-    /// Here a `tresor node start` says that it waits for the lock.
+    /// The marker file with which `tresor node start` signals that it waits for the lock.
     fn wish(&self) -> PathBuf {
         self.root.join("wanted")
     }
 
-    /// Asks whoever runs the node to hand it over. Only those who run it for long look there.
+    /// Asks the lock holder to hand the node over. Only long-running commands check for this request.
     pub(super) fn ask_for_it(&self) {
-        // Without the file it takes longer, and works all the same.
+        // Ignore errors: without the file, the handover only takes longer.
         let _ = std::fs::File::create_new(self.wish());
     }
 
-    /// Whether somebody has asked for the node since the last call.
+    /// Consumes the handover request. Returns whether there was one.
     pub(super) fn take_wish(&self) -> bool {
         std::fs::remove_file(self.wish()).is_ok()
     }
 
-    /// Takes the node's lock for a verb, without waiting.
-    ///
-    /// # Errors
-    /// [`ControlError::Busy`] with the holder, or another error by its cause.
+    /// Takes the node's lock without waiting. Fails with [`ControlError::Busy`], which names the holder, if the lock is held.
     pub fn take(&self, verb: &str) -> Result<Lock, ControlError> {
         Lock::take(&self.root.join("lock"), &Holder::this(verb), Duration::ZERO)
     }

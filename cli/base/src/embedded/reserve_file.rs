@@ -1,4 +1,4 @@
-//! The ballast: a file that only takes up room beside the node's log.
+//! The reserve file (`node/ballast`), which reserves disk space beside the node's log.
 //!
 //! If the disk of a home is full, the node cannot write its log, and without the log it cannot free space. So it removes this file first.
 
@@ -8,11 +8,11 @@ use std::path::Path;
 
 use rustix::fs::FallocateFlags;
 
-/// The log and the index need much less while a cycle deletes.
+/// The log and the index need much less during a garbage collection run.
 const SIZE: u64 = 64 << 20;
-/// With less room than this the disk counts as full.
+/// With less free space than this, the disk counts as full.
 const FULL: u64 = 8 << 20;
-/// With less room than this the ballast would be in the way.
+/// The free space needed to create the reserve file. With less, the file would take space that others need.
 const PLENTY: u64 = 4 * SIZE;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,13 +21,13 @@ enum Step {
     Remove,
 }
 
-/// Removes the ballast if the disk is full, and makes it if there is none and the disk has room. Errors only go to the log: the node may do without it.
+/// Removes the reserve file if the disk is full, and creates it if it is missing and space allows. The file is optional, so errors are only logged.
 pub(super) fn settle(path: &Path) {
     let settling = || -> io::Result<()> {
         let folder = path.parent().unwrap_or(path);
         let disk = rustix::fs::statvfs(folder)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        // A killed command may have left an unfinished one.
+        // A killed command may have left an incomplete file.
         let is_there = std::fs::metadata(path).is_ok_and(|file| file.len() >= SIZE);
         match step(free, is_there) {
             None => Ok(()),
@@ -51,7 +51,7 @@ fn step(free: u64, is_there: bool) -> Option<Step> {
     }
 }
 
-/// Reserves the blocks without writing them. A file system that cannot do this gets no ballast.
+/// Allocates the blocks without writing them. A file system without `fallocate` gets no reserve file.
 fn make(path: &Path) -> io::Result<()> {
     let file = File::create(path)?;
     let reserved = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, SIZE);

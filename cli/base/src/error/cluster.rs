@@ -1,4 +1,4 @@
-//! Why a cluster refused or failed a request, and what that means for the caller of the program.
+//! Errors of requests to a cluster, with their failure kinds and hints.
 
 use std::error::Error as _;
 
@@ -14,7 +14,7 @@ use crate::exit::Failure;
 pub enum ClusterError {
     #[error("{verb} needs a cluster or a home with a node, but you chose no cluster, and this home has no node")]
     NoneChosen {
-        /// `job list`.
+        /// The command, such as `job list`.
         verb: &'static str,
         logins: Vec<String>,
     },
@@ -35,11 +35,11 @@ pub enum ClusterError {
         job: u64,
         why: String,
         kind: Kind,
-        /// What helps. May be empty.
+        /// May be empty.
         hint: String,
-        /// Whether the worker's machine failed, with its disks and its index. Otherwise the vault or its store did.
+        /// Whether the failure is on the worker's host, including its disks and index. Otherwise the vault or its store failed.
         of_machine: bool,
-        /// Requests to the store until then, as far as the worker reported them.
+        /// Store requests before the failure, as far as the worker reported them.
         requests: Box<Requests>,
     },
     #[error("job {job} was cancelled{}", because(why))]
@@ -51,9 +51,9 @@ pub enum ClusterError {
 pub struct Refusal {
     pub kind: Kind,
     pub message: String,
-    /// The wrong field of the request, if the refusal names one.
+    /// The invalid field of the request, if the error names one.
     pub field: String,
-    /// What helps. May be empty.
+    /// May be empty.
     pub hint: String,
     /// The leader's address, if another coordinator answered and knows it.
     pub leader: String,
@@ -69,7 +69,7 @@ fn because(why: &str) -> String {
     }
 }
 
-/// The message, with the wrong field in front. Leaves out the field's place in the request.
+/// Prefixes the message with the invalid field's name, without its `spec.` path.
 fn worded(field: &str, message: &str) -> String {
     if field.is_empty() {
         return message.to_owned();
@@ -94,8 +94,7 @@ impl From<&Status> for Refusal {
                 said: true,
             };
         }
-        // A refusal without details comes from a proxy, from another kind of server, or from this side. A broken
-        // connection has many codes, but it always has a source.
+        // A status without details comes from a proxy, a foreign server, or this client. A broken connection has many codes, but always a source.
         let broken = status.source().is_some();
         let kind = match status.code() {
             _ if broken => Kind::Retry,
@@ -131,7 +130,7 @@ impl ClusterError {
             Self::NotKept { .. } | Self::Untrusted { .. } => Failure::Vault(Kind::Denied),
             Self::Damaged { .. } => Failure::Machine(Kind::Invalid),
             Self::Unreachable { .. } => Failure::Vault(Kind::Retry),
-            // People know a field of the request as an option.
+            // To the user, an invalid request field is a wrong option.
             Self::Refused(refusal) if refusal.kind == Kind::Invalid && !refusal.field.is_empty() => Failure::Usage,
             Self::Refused(refusal) => Failure::Vault(refusal.kind),
             Self::Answer { .. } => Failure::Vault(Kind::Bug),
@@ -198,7 +197,7 @@ impl Refusal {
             Kind::Full => "`tresor cluster status` says what is full",
             Kind::Corrupt => "run `tresor vault verify`",
             Kind::Bug => "this is a bug in tresor; please report it with the coordinators' logs",
-            // The refusal itself names the obstacle.
+            // The message already names the obstacle.
             Kind::Fenced | Kind::Missing | Kind::Invalid | Kind::Cancelled => return None,
         };
         Some(text.to_owned())

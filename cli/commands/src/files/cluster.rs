@@ -14,10 +14,10 @@ use crate::cluster::{Cluster, ClusterError};
 use crate::error::CliError;
 use crate::job::{done, has_ended, put_off_text};
 
-/// How often the worker is asked whether it has begun.
+/// The poll interval while the worker opens the point.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Connects to the worker that has the point. It proves who it is by its certificate, and we by the ticket.
+/// Connects to the worker that has opened the point. The worker authenticates with its certificate, and this client with the ticket.
 fn channel(opened: &FilesOpened) -> Result<Channel, ClusterError> {
     let wrong = || ClusterError::Answer {
         what: "it names no worker that can be reached",
@@ -32,7 +32,7 @@ fn channel(opened: &FilesOpened) -> Result<Channel, ClusterError> {
     Ok(connector.map_err(|_| wrong())?.channel())
 }
 
-/// Has a worker open a point, and waits for it.
+/// Asks a worker to open a point, and waits until it has.
 pub(super) async fn open(
     app: &App,
     cluster: &Cluster,
@@ -67,7 +67,7 @@ pub(super) async fn open(
             }
             let job = cluster.get_job(job).await?;
             if has_ended(&job) {
-                // If it failed, it says why. Otherwise nobody has read there for some time, and another job opens the point again.
+                // A failed job returns its error. Otherwise the job ended because it was idle, and a new job reopens the point.
                 done(job)?;
                 break error;
             }

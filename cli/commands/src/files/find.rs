@@ -19,7 +19,7 @@ use crate::exit::{Code, Failure};
 use crate::human;
 use crate::screen::Answer;
 
-/// Digits of a point's id that a line shows.
+/// How many digits of a point's id each output line shows.
 const DIGITS: usize = 12;
 
 #[derive(Serialize)]
@@ -33,20 +33,19 @@ struct Hit {
 #[derive(Serialize)]
 struct Found {
     files: Vec<Hit>,
-    /// How many points could not be searched, or not all of them.
+    /// How many points could not be searched completely.
     incomplete: usize,
 }
 
-/// What was found so far.
 #[derive(Default)]
 struct Hits {
-    /// For JSON. Others are printed at once, and forgotten.
+    /// Collected only for JSON. Text output prints each hit at once.
     kept: Vec<Hit>,
     count: usize,
 }
 
 impl Hits {
-    /// Returns false if nobody reads on.
+    /// Returns false if the reader has closed standard output.
     fn take(&mut self, app: &App, hit: Hit) -> Result<bool, CliError> {
         self.count += 1;
         if app.screen.is_json() {
@@ -58,7 +57,7 @@ impl Hits {
     }
 }
 
-/// The last moment that a person means, and the first one if `is_first`.
+/// The last instant of the period that `text` names, such as a day, or its first instant if `is_first`.
 fn moment(text: &str, is_first: bool, zone: &TimeZone) -> Result<Timestamp, CliError> {
     let wrong = || CliError::usage(format!("{text:?} is no time; write 2026-11-22 or \"2026-11-22 03:00\""));
     if !is_first {
@@ -136,7 +135,7 @@ pub(super) async fn run(app: &App, args: &FilesFindArgs) -> Result<Answer, CliEr
         .with_code_if(incomplete > 0, Code::Damage))
 }
 
-/// Looks through one point. Returns false if nobody reads on.
+/// Searches one point. Returns false if the reader has closed standard output.
 async fn look(app: &App, (point, open): (&Point, &Open), name: &[u8], hits: &mut Hits) -> Result<bool, CliError> {
     let mut entries = open.reader.find(name).await?;
     while let Some(some) = entries.try_next().await? {
@@ -164,7 +163,7 @@ fn line(hit: &Hit) -> String {
     format!("{time}  {point}  {size:>9}  {modified}  {}", hit.file.path)
 }
 
-/// Tells why a point was not searched. What other points would fail with, too, ends the search.
+/// Reports why a point was skipped. An error that would affect other points too ends the search.
 fn skip(app: &App, point: &Point, error: CliError) -> Result<(), CliError> {
     let is_of_point = match error.failure() {
         Failure::Damage | Failure::Vault(Kind::Corrupt) => true,
