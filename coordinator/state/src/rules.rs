@@ -1,4 +1,4 @@
-//! Rules that protect new machines, so that nobody forgets one. Which rule matches is decided by the leader (`lead::rules`).
+//! Rules that protect new VMs automatically. The leader decides which rule matches (`lead::rules`).
 
 use std::collections::BTreeMap;
 
@@ -9,35 +9,31 @@ use super::State;
 use super::reply::{Refusal, Reply};
 use super::texts::{check_label, check_labels, check_line, check_name};
 
-/// Rules of a cluster. Each new machine is compared with all of them.
+/// Limit per cluster, because each new VM is compared with every rule.
 pub(crate) const RULES_MAX: usize = 1000;
 
-/// What a rule says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleSpec {
-    /// Which names match: `*` stands for any characters, `?` for one.
+    /// A glob for VM names: `*` matches any characters, `?` exactly one.
     pub pattern: String,
-    /// The worker or host on which machines match; empty: any.
+    /// The worker or host whose VMs match; empty: any.
     pub host: String,
-    /// What a machine's metadata must have.
+    /// Metadata that a VM must have.
     pub metadata: BTreeMap<String, String>,
-    /// The policy of the items that it makes.
+    /// The policy of the items that the rule creates.
     pub policy: PolicyId,
-    /// Their vault.
     pub vault: VaultId,
 }
 
-/// The row of a rule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// What it says.
     pub spec: RuleSpec,
-    /// The log index that added it: an older rule counts first.
+    /// The log index that added the rule. Older rules take precedence.
     pub order: u64,
 }
 
 impl State {
-    /// Rules in the order in which they count.
+    /// Rules in order of precedence.
     pub fn rules_in_order(&self) -> Vec<(&str, &Rule)> {
         let mut rules: Vec<_> = self.rules.iter().map(|(name, rule)| (name.as_str(), rule)).collect();
         rules.sort_unstable_by_key(|(_, rule)| rule.order);
@@ -72,7 +68,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Refuses to remove what a rule gives to new machines.
+    /// Refuses to remove a policy or vault that a rule assigns to new VMs.
     pub(super) fn check_unruled(&self, what: &str, has_it: impl Fn(&RuleSpec) -> bool) -> Result<(), Refusal> {
         match self.rules.iter().find(|(_, rule)| has_it(&rule.spec)) {
             Some((name, _)) => Err(Refusal::held(format!(
@@ -82,7 +78,6 @@ impl State {
         }
     }
 
-    /// Checks what must hold of rules.
     pub(super) fn check_rules(&self) -> Result<(), String> {
         let hangs = |rule: &RuleSpec| !self.policies.contains(&rule.policy) || !self.vaults.contains(&rule.vault);
         match self.rules.iter().find(|(_, rule)| hangs(&rule.spec)) {

@@ -1,8 +1,7 @@
-//! Browsers that are signed in.
+//! Console sign-ins (`Visit`).
 //!
-//! Each has a secret of its own, and the rights of the token with which somebody signed in. So that token never has to be in a browser. A visit ends when somebody
-//! signs out, after its time, or with its token. It stays known for a week: a page that is still open somewhere asks again and again, and must not pass for
-//! somebody who guesses.
+//! Each sign-in has its own secret and the rights of its API token, so the browser never stores that token. A sign-in ends on sign-out,
+//! on expiry, or with its token. Its row stays for a week, so that a page that keeps polling is not mistaken for a brute-force attack.
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::TokenId;
@@ -13,47 +12,43 @@ use super::reply::{Refusal, Reply};
 use super::rows::TokenUse;
 use super::texts::check_line;
 
-/// The form of entries that knows signed-in browsers.
+/// The first log version with sign-ins.
 pub(super) const VISITS_FORM: u16 = 9;
-/// Browsers that are signed in at the same time.
+/// Limit of concurrent sign-ins.
 pub(super) const VISITS_MAX: u64 = 10_000;
-/// Those of one token. If there is one more, the oldest is signed out.
+/// Limit of concurrent sign-ins per token. One more signs the oldest out.
 const OF_ONE_MAX: usize = 200;
-/// How long one is known after its end, milliseconds.
+/// How long a row stays after the sign-in has ended, milliseconds.
 const KNOWN: i64 = 7 * 24 * 3600 * 1000;
 
-/// Somebody signs in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VisitSpec {
-    /// Drawn.
+    /// A random id.
     pub visit: TokenId,
-    /// The token that was shown.
+    /// The API token that the user presented.
     pub of: TokenId,
-    /// Of the visit's own secret.
+    /// The hash of the sign-in's own secret.
     pub hash: [u8; 32],
-    /// When it ends by itself, if its token does not end before.
+    /// The sign-in expires then, or earlier with its token.
     pub expires: Time,
-    /// Where the browser is, for people; may be empty.
+    /// The browser's address, for display; may be empty.
     pub from: String,
 }
 
-/// A browser that is signed in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Visit {
-    /// The token that was shown.
+    /// The API token that the user presented.
     pub of: TokenId,
-    /// Of its own secret.
+    /// The hash of the sign-in's own secret.
     pub hash: [u8; 32],
-    /// Since when.
     pub since: Time,
-    /// Until when.
     pub expires: Time,
-    /// Where the browser is, for people; may be empty.
+    /// The browser's address, for display; may be empty.
     pub from: String,
 }
 
 impl Visit {
-    /// Whether its time is over, or somebody has signed out.
+    /// Whether the sign-in has expired or was signed out.
     pub fn is_over(&self, now: Time) -> bool {
         self.expires <= now
     }
@@ -96,14 +91,14 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Somebody signs out. It may have ended before.
+    /// Signs out. The sign-in may have ended already.
     pub(super) fn end_visit(&mut self, id: TokenId) -> Reply {
         let now = self.clock.now;
         self.visits.change(&id, |visit| visit.expires = visit.expires.min(now));
         Reply::Done
     }
 
-    /// A token is forgotten, and so are the browsers that were signed in with it.
+    /// Drops the sign-ins of a token that is being removed.
     pub(super) fn forget_visits_of(&mut self, token: TokenId) {
         self.visits.retain(|_, visit| visit.of != token);
     }

@@ -1,11 +1,11 @@
-//! Slots of the index: which worker answers for which share of the chunk ids, and under which epoch.
+//! Index slots: which worker owns which shard of the chunk ids, and under which epoch.
 //!
-//! - ◆ Every grant is a new epoch, also for the same worker, because an epoch belongs to one life of one process.
-//! - ◆ If a commit names a slot that was granted since its map, it is refused. The session stays open and may ask again ([`Refusal::Moved`]).
-//! - `since` says from which grant on a slot's data are continuous. They stay so only if a worker gets its own slot
-//!   again, and the same life used its database last. Everything else breaks them: another owner, a life without this
-//!   slot, a database in doubt, and a second grant to the same life, which starts the slot again.
-//! - A worker that is removed or no longer serves loses its slots with that entry. They belong to nobody until the next grant.
+//! - ◆ Every grant is a new epoch, even for the same worker, because an epoch belongs to one incarnation (`life`) of one process.
+//! - ◆ A commit is refused if it names a slot that was granted after its slot map. The session stays open and may retry ([`Refusal::Moved`]).
+//! - `since` is the grant from which a slot's data is continuous. Continuity holds only if a worker regains its own slot, and the same
+//!   incarnation used its database last. Anything else breaks it: another owner, an incarnation without this slot, a suspect database,
+//!   or a second grant to the same incarnation, which resets the slot.
+//! - A worker that is removed or stops serving loses its slots in that entry. They have no owner until the next grant.
 
 use tresor_vocabulary::ids::{SessionId, WorkerId};
 use tresor_vocabulary::rule::{Rule, holds};
@@ -15,7 +15,7 @@ use super::reply::{Refusal, Reply};
 use super::rows::Slot;
 use super::texts::check_batch;
 
-/// Shares of the index, by the first twelve bits of an id.
+/// Shards of the index, by the first twelve bits of an id.
 pub const SLOTS: u16 = 4096;
 
 pub(super) fn check_bits(field: &str, bits: &[u8]) -> Result<(), Refusal> {
@@ -68,7 +68,7 @@ impl State {
         Ok(Reply::Made(index))
     }
 
-    /// Takes all slots from a worker. The map is another one by that, also if nobody gets them.
+    /// Revokes all slots of a worker. This changes the slot map's version, even if no other worker gets them.
     pub(super) fn free_slots(&mut self, index: u64, worker: WorkerId) {
         let before = self.slots.len();
         self.slots.retain(|_, row| row.worker != worker);
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// ◆ Refuses a commit that rests on answers of an owner whose slot was granted anew since.
+    /// ◆ Refuses a commit that relies on lookups in a slot that has been granted again since.
     pub(super) fn check_slots(&self, session: SessionId, used: &[u8], slot_map: u64) -> Result<(), Refusal> {
         check_bits("slots", used)?;
         if !holds(Rule::Slots) {
@@ -95,7 +95,7 @@ impl State {
         Ok(())
     }
 
-    /// Notes that slots lack entries of a session which ended. They are granted again, and made anew from the store, because others would store that again.
+    /// Flags slots that lack entries of an ended session. They are granted again and rebuilt from the store, or backups would upload duplicates.
     pub(super) fn note_lacking(&mut self, missing: &[u8]) {
         let lacking = |slot: &u16| {
             missing

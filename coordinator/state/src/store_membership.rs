@@ -1,4 +1,4 @@
-//! Adds stores to a vault, takes them out, and doubts what they have.
+//! Adds stores to a vault, removes them, and marks them for resync (`Doubted`).
 
 use std::collections::BTreeMap;
 
@@ -16,15 +16,15 @@ use super::stores::{FIRST_STORE, Failing, Standing, Store, StoreChange, StoreSpe
 use super::texts::{BATCH_MAX, LONG_LINE_MAX, check_line, check_long_line, shortened};
 use crate::work::StoreJob;
 
-/// Stores of a vault. Each costs a backup its own requests.
+/// Limit per vault, because each store costs a backup additional requests.
 const STORES_MAX: u64 = 8;
-/// Longest time in which a store is read once, milliseconds.
+/// Longest interval between full reads of a store, milliseconds.
 const READ_EVERY_MAX: i64 = 10 * 366 * 24 * 3600 * 1000;
-/// Longest reason for a doubt, bytes.
+/// Longest reason for a resync, bytes.
 const DOUBT_MAX: usize = 512;
 
 impl State {
-    /// A store of a vault with several, and the row that has all of them.
+    /// Looks up a store of a replicated vault, with the row of all its stores.
     pub(super) fn store(&self, vault: VaultId, number: u16) -> Result<(&Stores, &Store), Refusal> {
         let row = self.stores.get(&vault);
         let store = row.and_then(|row| Some((row, row.stores.get(&number)?)));
@@ -39,7 +39,7 @@ impl State {
         });
     }
 
-    /// Where a vault lies: its main store first.
+    /// The URLs of a vault's stores, the main store first.
     pub fn urls_of(&self, vault: VaultId) -> impl Iterator<Item = &str> {
         let main = self.vaults.get(&vault).map(|row| row.spec.url.as_str());
         let others = self.stores.get(&vault).into_iter().flat_map(|row| {
@@ -49,20 +49,20 @@ impl State {
         main.into_iter().chain(others)
     }
 
-    /// The vault that lies at a URL, with whatever store.
+    /// The vault that has any store at this URL.
     pub(super) fn vault_at(&self, url: &str) -> Option<VaultId> {
         let mut vaults = self.vaults.iter().map(|(id, _)| *id);
         vaults.find(|id| self.urls_of(*id).any(|other| other == url))
     }
 
-    /// Adds a store. It is compared with the others before anything counts as whole there.
+    /// Adds a store. No point counts as complete there until a resync has compared it with the others.
     pub(super) fn add_store(&mut self, id: VaultId, spec: &StoreSpec) -> Result<Reply, Refusal> {
         self.enter_store(id, spec, "")
     }
 
-    /// Enters a store. `why` it may lack something, or have what the others lack; empty: nothing was put there yet.
+    /// Registers a store. `why` says why it may differ from the others; empty: nothing was written there yet.
     ///
-    /// ◆ Nobody makes the folder of a store in which something was put before. If it is not there, its disk is not mounted.
+    /// ◆ The directory of a store that was written to before is never created. If it is missing, its disk is not mounted.
     pub(super) fn enter_store(&mut self, id: VaultId, spec: &StoreSpec, why: &str) -> Result<Reply, Refusal> {
         let vault = self.lasting_vault(id)?;
         check_long_line("url", &spec.url, LONG_LINE_MAX)?;
@@ -71,7 +71,7 @@ impl State {
             let name = self.vaults.get(&other).map_or("?", |vault| &vault.spec.name);
             return Err(Refusal::exists_beside("vault", name, format!(" at {}", spec.url)));
         }
-        // ◆ Whoever deletes there would also delete what is copied there from now on.
+        // ◆ The deleting job would also delete whatever is replicated there from now on.
         if let Some(job) = self.emptying_removed(id) {
             let why =
                 format!("job {job} still deletes the data of a store that was taken out; wait until it has ended");
@@ -129,7 +129,7 @@ impl State {
         Ok(Reply::Made(number.into()))
     }
 
-    /// The job that deletes the data of a store of this vault although that is out, until its worker hears of it.
+    /// The job that still deletes the data of a removed store, because its worker has not learned of the removal yet.
     fn emptying_removed(&self, id: VaultId) -> Option<JobId> {
         self.open_store_jobs(id).find(|job| {
             let work = self.jobs.get(job).map(|job| &job.spec.work);
@@ -143,7 +143,7 @@ impl State {
         })
     }
 
-    /// Workers and catalogues are told where the vault is.
+    /// Makes workers and the catalogue pick up the vault's new store list.
     pub(super) fn stores_changed(&mut self, id: VaultId) {
         self.clock.vaults = self.clock.applied;
         self.catalogue_falls_behind(id);
@@ -191,10 +191,10 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Takes a removal back. The log has not noted what the store lacks since, and an attempt may have deleted something. A compare finds both.
+    /// Undoes a removal. The log has tracked no backlog since, and an attempt may have deleted objects. A resync finds both gaps.
     fn keep_store(&mut self, id: VaultId, number: u16) -> Result<(), Refusal> {
         if let Some(job) = self.open_store_job(id, number, StoreTask::Empty) {
-            // ◆ It would delete what the compare has seen.
+            // ◆ The job would delete objects that the resync has already seen.
             if self.jobs.get(&job).is_some_and(|job| job.running().is_some()) {
                 return Err(Refusal::held(format!(
                     "job {job} is deleting the data of this store; cancel it first"
@@ -207,10 +207,9 @@ impl State {
         Ok(())
     }
 
-    /// Whether a job may do something in a store.
     pub(super) fn check_store_task(&self, id: VaultId, number: u16, task: StoreTask) -> Result<(), Refusal> {
         let (_, store) = self.store(id, number)?;
-        // One that is drained still loses points that were given up.
+        // A drained store must still delete purged points.
         if store.stays() != (task != StoreTask::Empty) {
             return Err(Refusal::held(format!("store {} is not for that now", store.url)));
         }
@@ -220,9 +219,8 @@ impl State {
         }
     }
 
-    /// ◆ No list of packs counts as long as a store is in doubt: it may have the only copy of a point whose needs nobody has marked.
-    ///
-    /// Neither does one count while the cluster is fenced.
+    /// ◆ No pack list takes effect while a store is in doubt: it may have the only copy of a point whose data was not marked.
+    /// No pack list takes effect while the cluster is fenced, either.
     pub(super) fn check_no_doubt(&self, id: VaultId) -> Result<(), Refusal> {
         self.check_not_fenced(id)?;
         match self.store_in_doubt(id) {
@@ -231,13 +229,13 @@ impl State {
         }
     }
 
-    /// A store that may have lost something, and keeps lists of packs from counting.
+    /// A store that may have lost data, and so blocks pack lists from taking effect.
     pub fn store_in_doubt(&self, id: VaultId) -> Option<&Store> {
         let doubted = self.stores.get(&id)?.stores.values().find(|store| store.is_in_doubt());
         doubted.filter(|_| holds(Rule::Doubt))
     }
 
-    /// Says in how many stores a point has to be whole to count.
+    /// Sets the write quorum: the number of stores that must have a point before it commits.
     pub(super) fn set_least(&mut self, id: VaultId, least: u16) -> Result<Reply, Refusal> {
         let row = self.stores.known("vault with several stores", &id)?;
         if least == 0 || usize::from(least) > row.taking().count() {
@@ -248,7 +246,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// As [`Self::check_removal`], by what the log knows of points alone.
+    /// Like [`Self::check_removal`], but uses only the log's records of points.
     pub(super) fn check_loss(&self, id: VaultId, number: u16, is_lost: bool) -> Result<Vec<PointId>, Refusal> {
         let (row, store) = self.store(id, number)?;
         if !is_lost {
@@ -286,11 +284,11 @@ impl State {
         }
     }
 
-    /// Points that have too few copies without a store. If it `is_lost`, these are the points that no other store has.
+    /// Points that have too few copies without this store. With `is_lost`, the points that no other store has.
     pub fn short_without(&self, id: VaultId, number: u16, is_lost: bool) -> impl Iterator<Item = PointId> {
         let found = self.store(id, number).ok().into_iter();
         found.flat_map(move |(row, store)| {
-            // ◆ A store that is drained or in doubt may have the only copy that is left. So its points are given up when it is lost, too, and not before.
+            // ◆ A drained or doubted store may have the last copy. So its points are purged only when that store is lost, too.
             let may_have = |other: &Store| other.counts() || is_lost && other.stays() && has_heard_of(other, store);
             let others = row.stores.iter().filter(|(other, _)| **other != number);
             let others = others.filter(|(_, other)| may_have(other));
@@ -303,7 +301,7 @@ impl State {
         })
     }
 
-    /// Points that a store may have, and of which fewer than `least` of these others have a copy.
+    /// Points that this store may have, and that fewer than `least` of `others` have.
     pub(super) fn short_beside<'s>(
         &'s self,
         id: VaultId,
@@ -326,18 +324,18 @@ impl State {
         short.filter(move |point| self.points.contains(point))
     }
 
-    /// Checks that the others can do without a store that is not lost.
+    /// Checks that the other stores can do without this one, which is not lost.
     fn check_needless(&self, row: &Stores, (number, store): (u16, &Store)) -> Result<(), Refusal> {
         let mut others = row.others(number).peekable();
         if others.peek().is_none() {
             return Err(no_other());
         }
-        // ◆ Damage in one store harms no point as long as another one is whole.
+        // ◆ Damage in one store affects no point while another store is intact.
         if others.all(|(_, other)| !other.damage.is_empty()) {
             let why = "what is damaged in the other stores is to be mended from this one first; wait, or say that the store is lost";
             return Err(Refusal::held(why));
         }
-        // ◆ It may have points that the log does not know.
+        // ◆ The store may have points that the log does not know.
         if store.is_in_doubt() {
             return Err(Refusal::held(format!(
                 "store {} has to be compared first, because it may have what no other store has; wait, or say that it is lost",
@@ -347,9 +345,9 @@ impl State {
         Ok(())
     }
 
-    /// Takes a store out. Its objects stay, unless `deletes` is said. A store whose objects are being deleted already is forgotten at once without that.
+    /// Removes a store. Its objects stay unless `deletes` is set. Without `deletes`, a store that is already being emptied is dropped at once.
     ///
-    /// With `is_lost`, points that are whole only there are given up, a batch with each entry: the answer says how many, and the same is to be asked again.
+    /// With `is_lost`, each entry purges a batch of the points that only this store has. The reply counts them, and the caller repeats the command.
     pub(super) fn remove_store(
         &mut self,
         id: VaultId,
@@ -373,7 +371,7 @@ impl State {
         }
         for task in [StoreTask::Copy, StoreTask::Empty, StoreTask::Check] {
             if let Some(job) = self.open_store_job(id, number, task) {
-                // What waits or runs can always be cancelled.
+                // Cancelling an open job cannot fail.
                 let _ = self.cancel(job);
             }
         }
@@ -382,7 +380,7 @@ impl State {
             (store.standing, store.failing) = (Standing::Going, None);
         });
         self.stop_turning(id, number);
-        // ◆ Do this as long as the log knows what the others lack. Otherwise the next main store would delete by a list although it lacks what that moved.
+        // ◆ Do this while the log still has the backlog. Otherwise the next main store could delete by a pack list whose moved data it lacks.
         self.choose_main(id);
         if has_moves {
             self.void_cycle(id);
@@ -398,7 +396,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// A store is out, and nothing of it is known any more.
+    /// Drops all records of a removed store.
     pub(super) fn forget_store(&mut self, id: VaultId, number: u16) {
         self.forget_condition(id, number);
         self.forget_left_out_of(id, number);
@@ -415,7 +413,7 @@ impl State {
             let mut last = None;
             self.stores.change(&id, |row| {
                 for store in row.stores.values_mut() {
-                    // No copy job finds out any more whether it answers again, or mends it.
+                    // No copy job will probe or repair the last store any more.
                     (store.away, store.failing) = (None, None);
                     last = Some((std::mem::take(&mut store.looks), std::mem::take(&mut store.damage)));
                 }
@@ -426,7 +424,7 @@ impl State {
         }
     }
 
-    /// Whoever worked with a store found damage in it, or that it may lack something. Then a compare that runs has to begin anew.
+    /// Records a job's report that a store is damaged or may lack data. A running resync must then start over.
     pub(super) fn doubt_store(
         &mut self,
         id: VaultId,
@@ -437,10 +435,10 @@ impl State {
         let (row, store) = self.store(id, number)?;
         if !damage.is_empty() {
             if store.counts() && row.others(number).next().is_none() {
-                // ◆ Nobody can mend it, so backups store again what was there.
+                // ◆ No other store can repair it, so backups must upload that data again.
                 self.lose(id, damage);
             } else if !store.damage.covers(damage) {
-                // These places alone are in doubt.
+                // Only these spans are suspect, so no full resync is needed.
                 self.change_store(id, number, |store| store.damage = store.damage.with(damage));
                 self.clock.vaults = self.clock.applied;
             }
@@ -465,7 +463,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// ◆ From here on nothing counts as whole in a store. What is owed later stays in the table, and a compare finds all that came before.
+    /// ◆ From now on no point counts as complete in this store. The backlog tracks later entries, and a resync finds everything earlier.
     pub(super) fn doubt(&mut self, id: VaultId, number: u16, why: &str) {
         let (at, since) = (self.clock.applied, self.clock.now);
         let why = shortened(why, DOUBT_MAX);
@@ -475,13 +473,13 @@ impl State {
             store.last = None;
         });
         self.stop_turning(id, number);
-        // If somebody has set it back, these manifests are there again.
+        // If the store was rolled back, deleted manifests have reappeared.
         self.show_again(id, number);
         self.forget_left_out_of(id, number);
         self.drop_settled(id, 0..=u64::MAX);
     }
 
-    /// Something came into the main store, and nobody knows whether the others have it. Those that are new stay so.
+    /// Marks the other stores for resync, because the main store got data that they may lack. New stores stay marked as new.
     pub(super) fn doubt_others(&mut self, id: VaultId, why: &str) {
         let Some(row) = self.stores.get(&id) else { return };
         let others = row.taking().filter(|(number, _)| *number != row.main);
@@ -496,7 +494,7 @@ impl State {
         }
     }
 
-    /// An attempt to do something in a store has failed. If a worker was lost, the store may answer.
+    /// Records a failed attempt on a store. A lost worker says nothing about the store.
     pub(super) fn note_store_failed(
         &mut self,
         (vault, number, task): (VaultId, u16, StoreTask),
@@ -519,7 +517,7 @@ impl State {
             job,
         };
         self.change_store(vault, number, |store| {
-            // Somebody may have taken it out, and then its copy says nothing of what is done there now.
+            // After the store's removal, a failed copy job says nothing about the deletion that runs there now.
             if store.stays() == (task == StoreTask::Copy) {
                 let since = store.failing.as_ref().map_or(now, |failing| failing.since);
                 store.failing = Some(Failing { since, newest });
@@ -527,7 +525,6 @@ impl State {
         });
     }
 
-    /// Somebody has cancelled what was to be done in a store.
     pub(super) fn note_store_cancelled(&mut self, id: JobId) {
         let Some(job) = self.jobs.get(&id) else { return };
         if let Work::Store(StoreJob { store, task }) = job.spec.work {
@@ -564,7 +561,7 @@ impl State {
     }
 }
 
-/// Whether a store may have something that another one had. One that came when that did not answer any more has nothing of it.
+/// Whether `store` may have data that `other` had. A store that was added after `other` went offline has none.
 fn has_heard_of(store: &Store, other: &Store) -> bool {
     store.heard.is_some() && other.away.is_none_or(|since| store.added < since)
 }

@@ -1,9 +1,9 @@
-//! Which store of a vault is the main one, and which ones backups write to.
+//! Chooses a vault's main store, and the stores that backups write to.
 //!
-//! The main store stays as long as it answers. If it does not, the one that lacks least takes its place, and a direct store comes back when it has everything. People
-//! exchange the roles by a fail-over.
+//! The main store keeps its role while it is reachable. Otherwise the store with the least lag takes over, until a synchronous store has
+//! caught up. Operators swap the roles with a failover.
 //!
-//! A cycle that frees space works in the main store alone. So one that has not counted begins anew in another store.
+//! Garbage collection works only in the main store. So a run whose pack list has not taken effect starts over in the new main store.
 
 use std::cmp::Reverse;
 
@@ -18,16 +18,16 @@ use super::rows::VaultState;
 use super::stores::{Standing, Store, StoreSpec, Stores};
 use crate::work::VerifyJob;
 
-/// Why a store is compared of which the log knows little.
+/// The reason for a resync when the log's records of a store are unreliable.
 const BEGAN_AGAIN: &str = "the cluster began again, or holds the vault anew";
 
 impl State {
-    /// The first entry of which a store lacks something; none: it has everything.
+    /// The oldest entry in a store's backlog; none: the store has caught up.
     pub fn lacks_from(&self, vault: VaultId, number: u16) -> Option<u64> {
         self.owed_to(vault, number, 0).next().map(|(index, _)| index)
     }
 
-    /// Chooses another main store if the present one does not answer, or a direct one has everything again.
+    /// Chooses another main store if the current one is unreachable, or if a synchronous store has caught up.
     pub(super) fn choose_main(&mut self, id: VaultId) {
         let Some(row) = self.stores.get(&id) else { return };
         let has_all = |number: u16| self.lacks_from(id, number).is_none();
@@ -36,7 +36,7 @@ impl State {
         if main.is_some_and(|main| main.is_present() && (!main.follows || !row.taking().any(is_back))) {
             return;
         }
-        // Where none answers, the present one is as good as any that counts.
+        // If no store is reachable, the current one is as good as any trusted store.
         let rank = |(number, store): &(u16, &Store)| {
             let lacks_from = self.lacks_from(id, *number).unwrap_or(u64::MAX);
             let is_back = is_back((*number, *store));
@@ -70,12 +70,12 @@ impl State {
             true => self.lose_list(id),
             false => self.owe_list_to(id, former),
         }
-        // What it has written so far is in the former one.
+        // The run's output so far is in the former main store.
         self.void_cycle(id);
         self.stores_changed(id);
     }
 
-    /// The store with which a vault goes on if another one is lost: one that counts, or else one of which the log knows least badly what it has.
+    /// The store that takes over from a lost one: a trusted store, or else the one whose contents the log knows best.
     pub(super) fn successor(&self, id: VaultId, lost: u16) -> Option<u16> {
         let others = self.stores.get(&id)?.taking().filter(|(number, _)| *number != lost);
         let others = others.filter(|(_, store)| store.counts() || store.heard.is_some());
@@ -83,9 +83,9 @@ impl State {
         others.max_by_key(rank).map(|(number, _)| number)
     }
 
-    /// The doubt of a store ends if it cannot be compared with any other, because all that counted are lost.
+    /// Trusts a store without a resync, because all trusted stores are lost.
     ///
-    /// ◆ The log takes it for whole from here on, and a verify says what it lacks. Nobody deletes by the newest list, since what that moved may be lost, too.
+    /// ◆ The log assumes that it is complete, and a verify reports the gaps. The newest pack list deletes nothing, as its moved data may be lost.
     pub(super) fn believe(&mut self, id: VaultId, number: u16) {
         if self.store(id, number).is_ok_and(|(_, store)| store.counts()) {
             return;
@@ -98,12 +98,12 @@ impl State {
             point: None,
             level: Level::Names.word().to_owned(),
         });
-        // Where that is refused, somebody has to ask for it.
+        // If this is refused, an operator must start the verify.
         let _ = self.enqueue(index, &Actor::Cluster, &JobSpec::at_once(id, work, self.clock.now));
     }
 
-    /// Exchanges the roles of stores: these become the direct ones, the first of them the main one. With `waits`, this happens when they have everything, and
-    /// backups wait until then. The present direct stores end such a wait.
+    /// Fails over: the stores in `to` become synchronous, and the first becomes the main store. With `waits`, backups wait until they have
+    /// caught up, and the roles change then. A failover to the current synchronous stores ends such a wait.
     pub(super) fn turn_stores(&mut self, id: VaultId, to: &[u16], waits: bool) -> Result<Reply, Refusal> {
         let vault = self.lasting_vault(id)?;
         let Some(&main) = to.first() else {
@@ -119,7 +119,7 @@ impl State {
             }
         }
         if is_claiming {
-            // The points are read from there, and no other store is believed.
+            // The claim job reads the points from this store, and no other store is trusted.
             self.set_main(id, main);
             self.begin_stores_again(id);
         } else if waits {
@@ -137,7 +137,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Backups do not wait any more for a store that may need long. Whoever wants the change asks for it again.
+    /// Cancels a pending failover to this store, which may take long to catch up. The operator must request it again.
     pub(super) fn stop_turning(&mut self, id: VaultId, number: u16) {
         let turns = |row: &Stores| row.turning.contains(&number);
         if self.stores.get(&id).is_some_and(turns) {
@@ -145,12 +145,12 @@ impl State {
         }
     }
 
-    /// ◆ Nobody knows what became of the stores of a vault since the log was written, but for the main one, whose points are read again.
+    /// ◆ Trusts only the main store, whose points are read again. The others may have changed since the log was written.
     pub(super) fn begin_stores_again(&mut self, id: VaultId) {
         self.forget_owed(id);
         let index = self.clock.applied;
         self.stores.change(&id, |row| {
-            // Nobody has tried since.
+            // The recorded failures are stale.
             for store in row.stores.values_mut() {
                 (store.away, store.failing) = (None, None);
             }
@@ -165,7 +165,7 @@ impl State {
         self.doubt_others(id, BEGAN_AGAIN);
     }
 
-    /// Rows that were owed may be missing in what is left of a lost cluster. ◆ So no store is believed but the main one, from which the points are read again.
+    /// ◆ The salvage of a lost cluster may lack backlog rows. So only the main store, whose points are read again, is trusted.
     pub(super) fn drop_stores_of_lost(&mut self) {
         let owing: Vec<VaultId> = self.views.owed_in.keys().copied().collect();
         for id in owing {
@@ -173,7 +173,7 @@ impl State {
         }
         let vaults = &self.vaults;
         self.stores.retain(|id, _| vaults.contains(id));
-        // Nobody deletes anything before a person has looked. The lost cluster may have filled such a store again since.
+        // Delete nothing until an operator has checked. The lost cluster may have refilled such a store since.
         self.stores.change_all(|row| {
             let going = row.stores.values_mut().filter(|store| !store.stays());
             going.for_each(|store| store.standing = Standing::Drained);
@@ -184,7 +184,7 @@ impl State {
         }
     }
 
-    /// What is left of a lost cluster was read from this store. So its vault goes on from there, whichever was the main one.
+    /// Makes the store from which a lost cluster's salvage was read the main store of its vault.
     pub fn begin_from(&mut self, url: &str) {
         let found = self.stores.iter().find_map(|(id, row)| {
             let mut stores = row.stores.iter();
@@ -196,12 +196,12 @@ impl State {
         }
     }
 
-    /// A vault has a new claim. `found` are the other stores that its newest catalogue names.
+    /// Resets a vault's stores after a new claim. `found` lists the other stores in its newest catalogue.
     pub(super) fn find_stores_again(&mut self, id: VaultId, found: &[StoreSpec]) {
         self.begin_stores_again(id);
         for spec in found {
             if self.vault_at(&spec.url).is_none() {
-                // ◆ It may have the only copy of a point. So no list of packs counts before it was compared. What cannot be entered is no reason to refuse the vault.
+                // ◆ The store may have a point's only copy, so no pack list takes effect before its resync. An error here must not fail the claim.
                 let _ = self.enter_store(id, spec, BEGAN_AGAIN);
             }
         }

@@ -1,12 +1,12 @@
-//! Stores of a vault that lies in several places, as the log knows them. `store_membership` changes them, `store_roles` says which ones backups write to, and `backlog` has what
-//! each of them still lacks.
+//! The log's records of the stores of a replicated vault. `store_membership` changes them, `store_roles` chooses the ones that backups
+//! write to, and `backlog` tracks what each still lacks.
 //!
-//! A vault with one store has no row here: its place is [`VaultSpec::url`](super::command::VaultSpec::url). The first [`Command::AddStore`] makes the row.
+//! A vault with one store has only [`VaultSpec::url`](super::command::VaultSpec::url). The first [`Command::AddStore`] creates its row here.
 //!
-//! - Backups write to **direct** stores. The others **follow**: copy jobs bring them what they are owed.
-//! - A store **counts** as long as the log may believe what it says of it. ◆ One that is new, or that may have lost something, is doubted. No point is whole there
-//!   until it was compared with the others.
-//! - The **main** store is the one whose URL the vault's row has. Programs and messages that know one store use it.
+//! - Backups write to synchronous (**direct**) stores. Copy jobs replicate the backlog to the asynchronous ones, which **follow**.
+//! - A store is trusted (it **counts**) while the log's records of it are reliable. ◆ A store that is new or may have lost data is
+//!   **doubted**. No point is complete there until a resync has compared it with the others.
+//! - The **main** store is the one whose URL is in the vault's row. Programs and messages that know only one store use it.
 //!
 //! [`Command::AddStore`]: super::command::Command::AddStore
 
@@ -21,144 +21,132 @@ use super::entry::Time;
 use super::rows::FailedAt;
 use super::verify_results::Look;
 
-/// The form of entries that knows vaults with several stores.
+/// The first log version with replication.
 pub const STORES_FORM: u16 = 7;
-/// Every byte of a store is read within this time, unless somebody says another one: 30 days, in milliseconds.
+/// Default interval between full reads of a store: 30 days, in milliseconds.
 const READ_EVERY: i64 = 30 * 24 * 3600 * 1000;
-/// The store with which a vault began.
+/// The number of a vault's original store.
 pub const FIRST_STORE: u16 = 0;
 
-/// A store to be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreSpec {
-    /// Where it is: one object_store URL without secrets.
+    /// An object_store URL without secrets.
     pub url: String,
-    /// Its region; may be empty.
+    /// May be empty.
     pub region: String,
-    /// Copy jobs write to it, and not backups.
+    /// Asynchronous: copy jobs write to the store, and backups do not.
     pub follows: bool,
-    /// It takes the place of this store as soon as it has everything.
+    /// The store that this one replaces once it has caught up.
     pub replaces: Option<u16>,
 }
 
-/// What changes in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoreChange {
-    /// Copy jobs write to it, and not backups.
+    /// Asynchronous: copy jobs write to the store, and backups do not.
     Follows(bool),
-    /// It takes nothing new. When it does again, it is compared first.
+    /// The store takes no new data. It needs a resync when it does again.
     Drained(bool),
-    /// It has not answered for a while, so nobody waits for it.
+    /// The store has been unreachable for a while, so no job waits for it.
     Away(bool),
-    /// Every byte of it is read within this time, milliseconds. 0: nobody does that by itself.
+    /// Interval between full reads, milliseconds. 0: only on request.
     ReadEvery(i64),
-    /// Its data were to be deleted, and stay in the vault instead. It is compared first.
+    /// Undoes a removal that would delete the store's data. The store needs a resync.
     Kept,
-    /// As `ReadEvery`, of a vault's only store.
+    /// Like `ReadEvery`, for a vault's only store.
     ReadAloneEvery(i64),
 }
 
-/// What a job does in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum StoreTask {
-    /// Brings what it is owed, and deletes what went. A store in doubt is compared first.
+    /// Replicates the backlog and deletions. Resyncs a doubted store first.
     Copy,
-    /// Proves what is there.
     Verify(Level),
-    /// Proves that the newest point of some item can be restored from there alone.
+    /// Checks that the newest point of some item can be restored from this store alone.
     Test,
     /// Deletes all of the vault's objects there.
     Empty,
-    /// Finds the points that it cannot restore alone, before another copy is given up.
+    /// Finds the points that this store cannot restore alone, before another copy is removed.
     Check,
 }
 
-/// A pack by its name: who wrote it, and its number.
+/// A pack's name: its writer and its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackName {
     /// The cluster or home.
     pub cluster: u64,
-    /// The session.
     pub session: SessionId,
     /// The process's share of the session.
     pub part: u64,
-    /// Its number among those of this writer.
+    /// The pack's sequence number within its writer.
     pub pack: u32,
 }
 
-/// What the log thinks of a store.
+/// How far the log trusts a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
-    /// It has what the log says, without a break since that entry.
+    /// Trusted: the store has matched the log's records continuously since the entry `since`.
     Counts {
-        /// The entry.
         since: u64,
     },
-    /// It is to be compared with the others.
+    /// The store needs a resync.
     Doubted {
-        /// The entry that says so. ◆ A compare that began before it says nothing of this doubt.
+        /// The entry that requested the resync. ◆ A resync that began earlier does not satisfy it.
         at: u64,
-        /// When that was.
         since: Time,
-        /// What it may lack; empty: it is new.
+        /// Why the store may lack data; empty: it is new.
         why: String,
     },
-    /// It takes nothing new, and readers may use it.
+    /// The store takes no new data, but serves reads.
     Drained,
-    /// It is taken out, and its objects are being deleted.
+    /// The store was removed, and its objects are being deleted.
     Going,
 }
 
-/// Copies to a store fail.
+/// A series of failed copy jobs to a store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Failing {
-    /// Since when none has said anything.
+    /// The first failure since a copy job last reported progress.
     pub since: Time,
-    /// The newest failure.
     pub newest: FailedAt,
 }
 
-/// A store of a vault.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Store {
-    /// Where it is.
     pub url: String,
-    /// Its region; may be empty.
+    /// May be empty.
     pub region: String,
-    /// Copy jobs write to it, and not backups.
+    /// Asynchronous: copy jobs write to the store, and backups do not.
     pub follows: bool,
-    /// Whether the log believes what it says of it.
     pub standing: Standing,
-    /// Since when it has not answered.
+    /// Since when the store has been unreachable.
     pub away: Option<Time>,
-    /// What was owed up to this entry is there.
+    /// The backlog is replicated up to this entry.
     pub done: u64,
-    /// Every point up to this entry is whole there, and shown.
+    /// Every point up to this entry is complete and visible in the store.
     pub level: u64,
-    /// ◆ The newest list of packs that made a copy job pass over a pack, by the entry that counted the list. Where else that pack's data are follows from rows up
-    /// to there. So the store shows no further point before it has worked them off.
+    /// ◆ The newest pack list that made a copy job skip a pack, by the entry at which it took effect. Backlog rows up to that entry have
+    /// the pack's moved data. So the store shows no further point until it has replicated them.
     pub passed: u64,
-    /// The newest list of packs by which it has deleted, by the entry that counted it.
+    /// The newest pack list that the store has deleted by, as the entry at which it took effect.
     pub swept: u64,
-    /// The newest pack that it has for sure. ◆ If this one is missing, somebody has set the store back.
+    /// The newest pack that is known to be there. ◆ If it is missing, the store was rolled back.
     pub last: Option<PackName>,
-    /// When it was added.
     pub added: Time,
-    /// When a copy job said something of it last. None: nothing was put there yet.
+    /// When a copy job last reported on the store. None: nothing was written there yet.
     pub heard: Option<Time>,
-    /// When its newest point was proven from this store alone.
+    /// When a restore test from this store alone last ran.
     pub tested: Option<Time>,
-    /// Copies fail since the last one that said something.
+    /// Set while copy jobs fail without reporting progress.
     pub failing: Option<Failing>,
-    /// When a verify of it failed last.
+    /// When a verify job on the store last failed.
     pub unread: Option<Time>,
-    /// Every byte of it is read within this time, milliseconds. 0: nobody does that by itself.
+    /// Interval between full reads, milliseconds. 0: only on request.
     pub read_every: i64,
-    /// It takes the place of this store as soon as it has everything.
+    /// The store that this one replaces once it has caught up.
     pub replaces: Option<u16>,
-    /// Verifies of all of it, the newest last.
+    /// Verifies of the whole store, the newest last.
     pub looks: Vec<Look>,
-    /// Where damage was found in it. A copy job mends it.
+    /// Known damage, which a copy job repairs.
     pub damage: Damage,
 }
 
@@ -187,12 +175,12 @@ impl Store {
         }
     }
 
-    /// Whether the log believes what it says of it.
+    /// Whether the log trusts its records of the store.
     pub fn counts(&self) -> bool {
         matches!(self.standing, Standing::Counts { .. })
     }
 
-    /// A number that is another one when the store stands otherwise, or may have lost something since.
+    /// A number that changes whenever `standing` changes or another resync is requested.
     pub fn stands_since(&self) -> u64 {
         match self.standing {
             Standing::Counts { since } => since,
@@ -202,84 +190,83 @@ impl Store {
         }
     }
 
-    /// Whether it counts, and answers as far as anybody knows.
+    /// Whether the store is trusted and not known to be unreachable.
     pub fn is_present(&self) -> bool {
         self.counts() && self.away.is_none()
     }
 
-    /// Whether it may lack something that it had.
+    /// Whether the store may have lost data. False for a new store.
     pub fn is_in_doubt(&self) -> bool {
         matches!(&self.standing, Standing::Doubted { why, .. } if !why.is_empty())
     }
 
-    /// Whether it is to have every point in the end.
+    /// Whether the store is meant to receive every point eventually.
     pub fn takes(&self) -> bool {
         matches!(self.standing, Standing::Counts { .. } | Standing::Doubted { .. })
     }
 
-    /// When every byte of it was read last.
+    /// When the store was last read in full.
     pub fn read_at(&self) -> Option<Time> {
         let looks = self.looks.iter().filter(|look| look.level.reads());
         looks.map(|look| look.verified.at).max()
     }
 
-    /// Whether its objects are not being deleted as a whole.
+    /// Whether the store is not being emptied.
     pub fn stays(&self) -> bool {
         self.standing != Standing::Going
     }
 }
 
-/// Where a vault lies that has, or had, several stores.
+/// The row of a vault that has, or had, several stores.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Stores {
-    /// The entry that added another one to the only one. Sessions that opened before know one store.
+    /// The entry that added a second store. Older sessions know only one.
     pub since: u64,
-    /// By number.
     pub stores: BTreeMap<u16, Store>,
-    /// The number of the next one: none is used twice.
+    /// The next store's number. Numbers are never reused.
     pub next: u16,
-    /// The one whose URL the vault's row has.
+    /// The store whose URL is in the vault's row.
     pub main: u16,
-    /// The entry that chose it. Sessions that opened before worked with a former one.
+    /// The entry that chose `main`. Older sessions used a former main store.
     pub main_since: u64,
-    /// In how many stores a point has to be whole to count.
+    /// The write quorum: the number of stores that must have a point before it commits.
     pub least: u16,
-    /// Backups wait until these stores are level. Then these become the direct ones.
+    /// The targets of a pending failover. Backups wait until they have caught up and become synchronous.
     pub turning: Vec<u16>,
-    /// ◆ A list of packs, by the entry that counted it, if what it moved may be lost. Nobody deletes by it. The next cycle takes the packs that it lets go for
-    /// struck ones, and moves again what points need.
+    /// ◆ A pack list whose moved data may be lost, as the entry at which it took effect. Nothing is deleted by it. The next run treats
+    /// its gone packs as condemned, and moves their live data again.
     pub behind_list: u64,
-    /// By which list of packs the main store has deleted, and up to which entry the data of forgotten points are gone there since.
+    /// The pack list that the main store has deleted by, and the entry up to which that deleted the data of purged points.
     pub cleaned: (u64, u64),
 }
 
 impl Stores {
-    /// Stores that are to have every point in the end.
+    /// Stores that are meant to receive every point eventually.
     pub fn taking(&self) -> impl Iterator<Item = (u16, &Store)> {
         let all = self.stores.iter().map(|(number, store)| (*number, store));
         all.filter(|(_, store)| store.takes())
     }
 
-    /// Other stores that count.
+    /// The other trusted stores.
     pub fn others(&self, number: u16) -> impl Iterator<Item = (u16, &Store)> {
         self.taking()
             .filter(move |(other, store)| *other != number && store.counts())
     }
 
-    /// Stores to which a backup writes, the main one first: it may be a follower while no direct store has everything.
+    /// The stores that a backup writes to, the main store first. It may be asynchronous while no synchronous store has caught up.
     pub fn writing(&self) -> Vec<u16> {
         let writes = |number: u16, store: &Store| store.is_present() && (number == self.main || !store.follows);
         let all = self.taking().filter(|(number, store)| writes(*number, store));
         let mut all: Vec<u16> = all.map(|(number, _)| number).collect();
         all.sort_by_key(|number| *number != self.main);
         if all.is_empty() {
-            // Perhaps it answers again.
+            // The main store may be reachable again.
             all.push(self.main);
         }
         all
     }
 
-    /// To how many stores backups write when all of them answer, if these are the direct ones. Where none is, another one takes the backups.
+    /// How many stores a backup writes to if all are reachable. Without a synchronous store, one other store takes the backups.
     pub fn written(&self, is_direct: impl Fn(u16, &Store) -> bool) -> usize {
         let direct = self
             .taking()
@@ -287,12 +274,11 @@ impl Stores {
         direct.count().max(1)
     }
 
-    /// Whether it lies in one place.
     pub fn is_alone(&self) -> bool {
         self.stores.len() < 2
     }
 
-    /// The cluster's clock goes back: nothing here is later than it.
+    /// Clamps all times to `to` when the cluster's clock is set back.
     pub(super) fn turn_back(&mut self, to: Time) {
         for store in self.stores.values_mut() {
             let doubted = match &mut store.standing {

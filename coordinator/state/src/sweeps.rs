@@ -1,6 +1,4 @@
-//! What the log knows of cycles that free the space of what no point needs. `cycles` changes it.
-//!
-//! `storage/src/sweep` describes lists and papers.
+//! The log's records of garbage collection runs (`Cycle`). `cycles` changes them. `storage/src/sweep` describes pack lists and step results.
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
@@ -12,75 +10,70 @@ use super::command::VaultClaim;
 use super::entry::{Actor, Time};
 use super::rows::FailedAt;
 
-/// The form of entries that knows cycles.
+/// The first log version with garbage collection.
 pub const SWEEP_FORM: u16 = 6;
-/// Jobs that share the marks, or the moves, of a cycle.
+/// Limit of jobs that share the mark step, or the move step, of a run.
 pub const SWEEP_PARTS_MAX: u32 = 1024;
-/// Cycles in a row that are remembered though their lists never counted. By itself, one begins a day.
+/// Limit of remembered consecutive runs whose pack lists never took effect. One scheduled run begins per day.
 const UNCOUNTED_MAX: usize = 1024;
-/// Cycles of which it is remembered when they began.
+/// Limit of remembered start times of runs.
 const BEGUN_MAX: usize = 256;
 
-/// Why a cycle begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum SweepKind {
-    /// By itself.
     #[default]
     Daily,
-    /// Somebody asked for it.
+    /// Requested by an operator.
     Now,
-    /// Somebody wants to know what it would do. It changes nothing.
+    /// A dry run, which changes nothing.
     Dry,
-    /// It follows another one at once, and lets go what that one struck.
+    /// Directly follows another run, and deletes the packs that it condemned.
     Again,
 }
 
-/// How a cycle goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SweepSpec {
-    /// Why it begins.
     pub kind: SweepKind,
-    /// Jobs that share the marks. 0: one job does everything up to the list.
+    /// Jobs that share the mark step. 0: one job does everything up to the pack list.
     pub marks: u32,
-    /// Jobs that share the moves, if others share the marks.
+    /// Jobs that share the move step, if `marks` is not 0.
     pub moves: u32,
-    /// Packs may go whose strike counted up to this entry: people had their time to stop the deletion.
+    /// Packs that were condemned up to this entry are deletable: the grace period for stopping the deletion is over.
     pub ripe: u64,
-    /// Packs of this session and later ones are too young to be struck. 0: none is.
+    /// Packs of this and later sessions are too young to be condemned. 0: no age limit.
     pub young: u64,
-    /// Bytes that the moves may copy.
+    /// Most bytes that the move step may copy.
     pub moves_max: u64,
-    /// The store is full: what may go is deleted first, and nothing is moved.
+    /// The store is full, so the run deletes first and moves nothing.
     pub is_urgent: bool,
-    /// The marks of the cycle before serve again.
+    /// The run reuses the marks of the previous run.
     pub reuses_marks: bool,
 }
 
-/// A part of a cycle: one job does it.
+/// One job's part of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SweepPart {
-    /// All up to the list.
+    /// All steps up to the pack list.
     Alone,
-    /// Reads the names of packs and manifests.
+    /// Lists packs and manifests.
     Names,
-    /// Marks what the points of some items need.
+    /// Marks the live data of some items.
     Mark {
-        /// Which of the jobs, from 0.
+        /// Counts from 0.
         number: u32,
     },
-    /// Moves what is still needed of packs that go.
+    /// Moves live data out of packs that will be deleted.
     Move {
-        /// Which of the jobs, from 0.
+        /// Counts from 0.
         number: u32,
     },
-    /// Puts the list.
+    /// Uploads the pack list.
     List,
-    /// Deletes.
     Delete,
 }
 
 impl SweepPart {
-    /// Its word in messages.
+    /// The part's name in messages.
     pub fn word(self) -> &'static str {
         match self {
             Self::Alone => "alone",
@@ -92,7 +85,7 @@ impl SweepPart {
         }
     }
 
-    /// Which of the jobs that share a step, from 0.
+    /// The job's number within its step, from 0.
     pub fn number(self) -> u32 {
         match self {
             Self::Mark { number } | Self::Move { number } => number,
@@ -100,141 +93,131 @@ impl SweepPart {
         }
     }
 
-    /// Whether its session puts packs.
     pub fn writes_packs(self) -> bool {
         matches!(self, Self::Alone | Self::Move { .. })
     }
 }
 
-/// A list of packs, by its name in the store.
+/// A pack list's name in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListName {
     /// The cluster or home, by the number in its claim.
     pub cluster: u64,
-    /// The entry of its log that began the cycle.
+    /// The entry of that cluster's log that began the run.
     pub begin: u64,
-    /// The session that put it.
+    /// The session that uploaded the list.
     pub session: SessionId,
 }
 
-/// Packs that were struck together.
+/// Packs that were condemned together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Struck {
-    /// The entry by which the strike counted. 0: this list strikes them, and does not count yet.
+    /// The entry at which the condemnation took effect. 0: this list condemns them, and is not in effect yet.
     pub at: u64,
-    /// How many packs.
     pub packs: u64,
-    /// Their length in the store.
+    /// Their stored size.
     pub bytes: u64,
 }
 
-/// What a list says, in numbers.
+/// The totals of a pack list.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ListSaid {
     /// Bytes of all packs but the gone ones.
     pub stored: u64,
-    /// How many of them points need.
+    /// Live bytes among `stored`.
     pub needed: u64,
-    /// Struck packs, the oldest strike first.
+    /// Condemned packs, the oldest batch first.
     pub struck: Vec<Struck>,
-    /// Bytes of packs that go.
+    /// Bytes of packs to delete.
     pub gone: u64,
-    /// Bytes that were copied out of packs that go.
+    /// Bytes that were copied out of the packs to delete.
     pub moved: u64,
-    /// The oldest entry whose forgotten points have data of their own that stay for now. 0: there are none.
+    /// The oldest purge request, by its entry, whose points still have unshared data in the store. 0: none.
     pub forgotten: u64,
-    /// The marks are in the store, for a later cycle.
+    /// The marks are saved in the store for a later run.
     pub has_marks: bool,
 }
 
-/// What was deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Freed {
-    /// Packs.
     pub packs: u64,
-    /// Their length in the store.
+    /// The stored size of the deleted packs.
     pub bytes: u64,
-    /// Manifests of points that were given up.
+    /// Deleted manifests of purged points.
     pub points: u64,
-    /// Known damage that lay in these packs, in spans as the worker was told.
+    /// Known damage in the deleted packs, in the same spans that the worker received.
     pub damage: Damage,
 }
 
-/// What a part of a cycle did.
+/// The result of one part of a run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Swept {
-    /// What it took.
     pub counts: Counts,
-    /// Of [`SweepPart::Alone`] and [`SweepPart::List`].
+    /// Set by [`SweepPart::Alone`] and [`SweepPart::List`].
     pub list: Option<ListSaid>,
-    /// Of [`SweepPart::Delete`].
+    /// Set by [`SweepPart::Delete`].
     pub freed: Option<Freed>,
 }
 
-/// A vault was taken over in which a cycle had put a list.
+/// The takeover of a vault that has a pack list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Adoption {
-    /// The claim.
     pub claim: VaultClaim,
-    /// Where the newest catalogue tells of damage.
+    /// The damage that the newest catalogue records.
     pub damage: Damage,
-    /// The list that it names.
+    /// The pack list that the newest catalogue names.
     pub list: ListName,
 }
 
-/// A list of packs, as the log knows it.
+/// The log's record of a pack list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ListRow {
-    /// Its name.
     pub name: ListName,
-    /// The entry that reported it or took it over: newer lists have higher numbers.
+    /// The entry that reported or adopted the list. Newer lists have higher numbers.
     pub number: u64,
-    /// The entry by which it counted. 0: it does not yet.
+    /// The entry at which the list took effect. 0: not yet.
     pub counted: u64,
-    /// When that was.
+    /// The time of that entry.
     pub at: Time,
-    /// What it says. Nothing is known of one that was taken over.
+    /// The list's totals. They are unknown for an adopted list.
     pub said: ListSaid,
 }
 
-/// Marks that may serve a later cycle.
+/// Marks that a later run may reuse.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeptMarks {
-    /// The cycle that made them.
+    /// The run that made them.
     pub begin: u64,
-    /// The parts that put papers, and their sessions.
+    /// The parts that wrote step results, and their sessions.
     pub parts: Vec<(SweepPart, SessionId)>,
 }
 
-/// A cycle that runs.
+/// A garbage collection run in progress.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cycle {
-    /// Its number: the entry that began it.
+    /// The entry that began the run, which is also the run's number.
     pub begin: u64,
-    /// When that was.
     pub begun: Time,
-    /// How it goes.
     pub spec: SweepSpec,
-    /// Sessions that put packs and were open at Begin.
+    /// Pack-writing sessions that were open when the run began.
     pub open: Vec<SessionId>,
-    /// Marks of an earlier cycle, which it uses.
+    /// Marks that the run reuses from an earlier one.
     pub marks: Option<KeptMarks>,
-    /// Parts that are done, and the sessions that did them: these name their papers.
+    /// Finished parts and their sessions, which name their step results.
     pub done: Vec<(SweepPart, SessionId)>,
-    /// Its list, until it counts.
+    /// The run's pack list, until it takes effect.
     pub listed: Option<ListRow>,
-    /// Its list counts, and what goes is deleted.
+    /// The pack list is in effect, and the delete step is due.
     pub has_counted: bool,
-    /// ◆ Points or damage were found that its marks did not see. Its list never counts.
+    /// ◆ Points or damage turned up that the marks did not see. The run's pack list never takes effect.
     pub is_void: bool,
-    /// A point came since Begin, so its marks serve no later cycle.
+    /// A point was added since the run began, so no later run may reuse its marks.
     pub is_behind: bool,
-    /// The job that failed last.
     pub failed: Option<FailedAt>,
 }
 
 impl Cycle {
-    /// The first part that is due, also if cycles are paused.
+    /// The first part that is due, even while garbage collection is paused.
     pub fn first_due(&self) -> Option<SweepPart> {
         self.due().first().copied()
     }
@@ -271,9 +254,9 @@ impl Cycle {
         self.failed = None;
     }
 
-    /// What later cycles may use of its marks.
+    /// The marks that later runs may reuse.
     ///
-    /// ◆ A point that came since Begin is not in them. After a move they lead to packs that go.
+    /// ◆ Marks miss any point that was added since the run began. After a move, they refer to packs that will be deleted.
     pub(super) fn kept_marks(&self, said: &ListSaid) -> Option<KeptMarks> {
         let is_still = said.moved == 0 || !holds(Rule::Still);
         if self.is_behind || !said.has_marks || !is_still {
@@ -288,74 +271,71 @@ impl Cycle {
     }
 }
 
-/// How a cycle ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CycleEnd {
-    /// When.
     pub at: Time,
-    /// The cycle.
+    /// The run's number.
     pub begin: u64,
-    /// Why it failed; empty: it did not.
+    /// Why the run failed; empty: it succeeded.
     pub why: String,
 }
 
-/// Of a vault: its list, its cycle, and what people said. There is none before the first cycle.
+/// A vault's garbage collection state and settings. The row does not exist before the first run.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Sweep {
-    /// The list that counts.
+    /// The pack list in effect.
     pub list: Option<ListRow>,
-    /// The cycle that runs.
     pub cycle: Option<Cycle>,
-    /// When strikes counted of which there are still packs, by the entry that counted them. The oldest first.
+    /// The entry and time of each condemnation that still has packs, the oldest first.
     pub strikes: Vec<(u64, Time)>,
-    /// Marks that may serve once more.
+    /// Marks that the next run may reuse.
     pub marks: Option<KeptMarks>,
-    /// The newest cycle that has ended after its list counted. ◆ If the store has a list of a later cycle that does not run and is not one of `uncounted`, the log
-    /// is an older copy of itself.
+    /// The newest run that ended with its pack list in effect. ◆ If the store has a list of a later run that is neither active nor in
+    /// `uncounted`, the log was rolled back.
     pub known: u64,
-    /// Cycles that have ended since, and whose lists never counted. The store may have lists of theirs.
+    /// Runs that have ended since, and whose lists never took effect. The store may have those lists.
     pub uncounted: Vec<u64>,
-    /// Nothing is struck or deleted until somebody says so.
+    /// Nothing is condemned or deleted until an operator resumes.
     pub is_paused: bool,
-    /// Packs that are younger stay, milliseconds.
+    /// Younger packs are kept, milliseconds.
     pub min_age: i64,
-    /// When earlier cycles began, by their numbers and the oldest first. They tell how old packs are whose jobs nobody remembers.
+    /// The numbers and start times of earlier runs, the oldest first. They give the age of packs whose jobs the log has dropped.
     pub begun: Vec<(u64, Time)>,
-    /// How the newest cycle ended.
+    /// How the newest run ended.
     pub ended: Option<CycleEnd>,
-    /// Cycles in a row that ended with a failure.
+    /// Consecutive failed runs.
     pub failures: u32,
-    /// What the newest dry run said, and when.
+    /// The time and result of the newest dry run.
     pub tried: Option<(Time, ListSaid)>,
-    /// All bytes that cycles freed.
+    /// The total over all runs.
     pub bytes_freed: u64,
-    /// When the newest cycle ended that was no dry run.
+    /// When the newest run ended, not counting dry runs.
     pub ran: Option<Time>,
-    /// The entry that ended the newest pause. Jobs that are older were cancelled by the pause, and by nobody else.
+    /// The entry that ended the newest pause. Older jobs were cancelled by the pause, not by an operator.
     pub resumed: u64,
 }
 
 impl Sweep {
-    /// Parts that jobs can do now, also those that a job does already.
+    /// Parts that can run now, including those that already have a job.
     pub fn due(&self) -> Vec<SweepPart> {
         let cycle = self.cycle.as_ref();
         let cycle = cycle.filter(|cycle| !self.is_paused || cycle.spec.kind == SweepKind::Dry);
         cycle.map(Cycle::due).unwrap_or_default()
     }
 
-    /// The newest strike that counted up to that time; 0: none did.
+    /// The entry of the newest condemnation that took effect by `time`; 0: none.
     pub fn struck_up_to(&self, time: Time) -> u64 {
         let strikes = self.strikes.iter().filter(|(_, at)| *at <= time);
         strikes.map(|(entry, _)| *entry).max().unwrap_or(0)
     }
 
-    /// The newest list. Indexes may use it before it counts, as it only hides more packs.
+    /// The newest pack list. Indexes may use it before it takes effect, because it only hides more packs.
     pub fn newest_list(&self) -> Option<&ListRow> {
         let listed = self.cycle.as_ref().and_then(|cycle| cycle.listed.as_ref());
         listed.or(self.list.as_ref())
     }
 
-    /// Notes when a cycle begins. Of old ones, fewer and fewer are remembered.
+    /// Records a run's start time. Older records are thinned out.
     pub(super) fn note_begun(&mut self, begin: u64, now: Time) {
         self.begun.push((begin, now));
         if self.begun.len() > BEGUN_MAX {
@@ -367,13 +347,13 @@ impl Sweep {
         }
     }
 
-    /// The newest cycle, whether it runs or not. 0: there was none.
+    /// The number of the newest run, active or not. 0: none.
     pub(super) fn newest_cycle(&self) -> u64 {
         let ended = self.uncounted.last().copied().unwrap_or(self.known);
         self.cycle.as_ref().map_or(ended, |cycle| cycle.begin)
     }
 
-    /// The cluster's clock goes back: nothing here is later than it.
+    /// Clamps all times to `to` when the cluster's clock is set back.
     pub(super) fn turn_back(&mut self, to: Time) {
         let Self {
             list,
@@ -401,7 +381,7 @@ impl Sweep {
         }
     }
 
-    /// Its cycle is over.
+    /// Ends the current run.
     pub(super) fn end(&mut self, at: Time, why: &str, has_failed: bool) {
         let Some(cycle) = self.cycle.take() else {
             return;
@@ -410,13 +390,13 @@ impl Sweep {
             self.known = cycle.begin;
             self.uncounted.clear();
         } else if cycle.spec.kind != SweepKind::Dry {
-            // ◆ An older copy of the log begins cycles, too, and they fail. Lists that it does not know stay unknown to it.
+            // ◆ A rolled-back log also begins runs, which fail. They must not make it accept pack lists that it does not know.
             self.uncounted.push(cycle.begin);
             let surplus = self.uncounted.len().saturating_sub(UNCOUNTED_MAX);
             self.uncounted.drain(..surplus);
         }
         if has_failed {
-            // One of their papers may be what cannot be read.
+            // An unreadable step result of these marks may have caused the failure.
             self.marks = None;
         }
         if cycle.spec.kind != SweepKind::Dry {
@@ -431,17 +411,13 @@ impl Sweep {
     }
 }
 
-/// A request to delete the data of removed points soon, as long as there are data of theirs.
+/// A request to purge removed points soon. The row stays while the store has their data.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Forgotten {
-    /// The vault.
     pub vault: VaultId,
-    /// The points.
     pub points: Vec<PointId>,
-    /// What they were, for the audit trail.
+    /// Describes the points for the audit trail.
     pub what: String,
-    /// Who asked.
     pub by: Actor,
-    /// When.
     pub at: Time,
 }

@@ -1,6 +1,6 @@
-//! How the stores of a vault follow lists of packs. The main store is swept by cycles, and the others by copy jobs.
+//! Applies pack lists to the stores of a vault. Garbage collection deletes in the main store, and copy jobs delete in the others.
 //!
-//! ◆ What a cycle moved is in the main store alone when its list counts. The others get it by a row, and delete nothing before.
+//! ◆ When a list takes effect, only the main store has the moved data. The others get it through a backlog row, and delete nothing before.
 
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
@@ -10,13 +10,13 @@ use super::stores::Store;
 use super::sweeps::Sweep;
 
 impl State {
-    /// The entry by which the newest list of packs counted; 0: there is none.
+    /// The entry at which the newest pack list took effect; 0: none.
     pub fn counted_list(&self, id: VaultId) -> u64 {
         let list = self.sweeps.get(&id).and_then(|row| row.list.as_ref());
         list.map_or(0, |list| list.counted)
     }
 
-    /// The newest list by which the only store of a vault has deleted; 0: nobody knows.
+    /// The newest pack list that a vault's only store has deleted by; 0: unknown.
     pub(super) fn swept_list(&self, id: VaultId) -> u64 {
         match self.sweeps.get(&id).is_some_and(deletes) {
             true => 0,
@@ -24,19 +24,19 @@ impl State {
         }
     }
 
-    /// Whether the main store lacks something that came before the newest list counted. ◆ Then nothing is deleted there.
+    /// Whether the main store lacks data from before the newest pack list took effect. ◆ Then nothing is deleted there.
     pub fn main_lacks(&self, id: VaultId) -> bool {
         let main = self.stores.get(&id).map(|row| row.main);
         let lacks_from = main.and_then(|main| self.lacks_from(id, main));
         lacks_from.is_some_and(|entry| entry <= self.counted_list(id))
     }
 
-    /// Whether a session opened when another store was the main one. What it says is of that one.
+    /// Whether a session opened under a former main store. Its reports describe that store.
     pub fn is_of_former_main(&self, id: VaultId, session: SessionId) -> bool {
         self.stores.get(&id).is_some_and(|row| session.0 < row.main_since)
     }
 
-    /// A list of packs counts. The main store has what was moved. The others get it by this row, which also stands for those of earlier lists.
+    /// Adds a backlog row that brings a new pack list's moved data to the other stores. It replaces the rows of earlier lists.
     pub(super) fn owe_list(&mut self, vault: VaultId) {
         let Some(main) = self.stores.get(&vault).map(|row| row.main) else {
             return;
@@ -46,7 +46,7 @@ impl State {
         for index in lists.collect::<Vec<u64>>() {
             self.drop_owed(vault, index);
         }
-        // ◆ A store that passed over a pack because of an earlier list needs what that one moved, and gets it with this row now.
+        // ◆ A store that skipped a pack because of an earlier list needs that list's moved data, which this row now brings.
         let index = self.clock.applied;
         self.stores.change(&vault, |row| {
             let waiting = row.stores.values_mut().filter(|store| store.passed > store.level);
@@ -56,7 +56,7 @@ impl State {
         self.enter_owed(vault, index, Owed { is_list: true, ..row });
     }
 
-    /// A row without packs and points.
+    /// A backlog row without packs and points.
     pub(super) fn bare_row(&self, vault: VaultId, whole_in: Vec<u16>) -> Owed {
         Owed {
             at: self.clock.now,
@@ -72,7 +72,7 @@ impl State {
         }
     }
 
-    /// A store is not the main one any more, and has not deleted by the newest list yet. So it gets what that list moved as the others do.
+    /// Queues the newest list's moved data for a former main store that has not deleted by that list yet.
     pub(super) fn owe_list_to(&mut self, id: VaultId, number: u16) {
         let counted = self.counted_list(id);
         let Some(row) = self.stores.get(&id) else { return };
@@ -98,7 +98,7 @@ impl State {
         self.enter_owed(id, counted, list);
     }
 
-    /// The main store has deleted by the newest list. `gone`: the data of points that were forgotten before this entry went with that.
+    /// Records that the main store has deleted by the newest list. That removed the data of points purged before the entry `gone`.
     pub(super) fn note_swept(&mut self, id: VaultId, gone: u64) {
         let counted = self.counted_list(id);
         self.stores.change(&id, |row| {
@@ -110,7 +110,7 @@ impl State {
         self.note_cleaned(id);
     }
 
-    /// The audit trail says that data are gone when no store has them any more.
+    /// Records a purge in the audit trail once no store has the data any more.
     pub(super) fn note_cleaned(&mut self, id: VaultId) {
         let Some(row) = self.stores.get(&id) else { return };
         let (list, gone) = row.cleaned;
@@ -120,16 +120,16 @@ impl State {
         }
     }
 
-    /// Whether what the newest list moved may be lost. ◆ Then nobody deletes by it.
+    /// Whether the newest pack list's moved data may be lost. ◆ Then nothing is deleted by that list.
     pub fn keeps_all(&self, id: VaultId) -> bool {
         let behind = self.stores.get(&id).map_or(0, |row| row.behind_list);
         behind != 0 && behind == self.counted_list(id)
     }
 
-    /// ◆ What the newest list moved may be lost. Nobody deletes by it any more, and the next cycle moves it again.
+    /// ◆ Records that the newest pack list's moved data may be lost. Nothing more is deleted by that list, and the next run moves the data again.
     ///
-    /// Other stores may have passed over packs because of this list, or deleted them. They are compared with the main one. If that one has passed over some itself, its
-    /// copy job looks for them in the others.
+    /// Other stores may have skipped or deleted packs because of this list, so they resync with the main store. If the main store skipped
+    /// packs itself, its copy job looks for them in the others.
     pub(super) fn lose_list(&mut self, id: VaultId) {
         let list = self.counted_list(id);
         if list == 0 || self.keeps_all(id) {
@@ -150,7 +150,7 @@ impl State {
     }
 }
 
-/// Whether a cycle is at its last step.
+/// Whether a run is in its delete step.
 fn deletes(row: &Sweep) -> bool {
     row.cycle.as_ref().is_some_and(|cycle| cycle.has_counted)
 }

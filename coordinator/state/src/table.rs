@@ -1,4 +1,4 @@
-//! A table of the state: rows in the order of their keys, and which of them changed since the last collection.
+//! A table of the state: rows in key order, and the keys that changed since the last `collect_changes`.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::fmt::Display;
@@ -11,13 +11,12 @@ pub use tresor_vocabulary::row::RowChange;
 use super::error::LoadError;
 use super::reply::Refusal;
 
-/// The form of rows written now. A row of another form is refused, never guessed.
+/// The current row format. A row in another format is refused, never guessed at.
 const ROW_FORM: u8 = 1;
 
-/// A key whose bytes sort as it does.
+/// A key whose encoding preserves its order.
 pub trait RowKey: Ord + Clone {
     fn to_bytes(&self) -> Vec<u8>;
-    /// The key of these bytes, if they are one.
     fn from_bytes(bytes: &[u8]) -> Option<Self>;
 }
 
@@ -39,7 +38,7 @@ impl RowKey for u16 {
     }
 }
 
-/// What belongs to a vault, in the order of the log.
+/// Keys a vault's rows in log order.
 impl RowKey for (tresor_vocabulary::ids::VaultId, u64) {
     fn to_bytes(&self) -> Vec<u8> {
         [self.0.to_bytes(), self.1.to_bytes()].concat()
@@ -50,7 +49,6 @@ impl RowKey for (tresor_vocabulary::ids::VaultId, u64) {
     }
 }
 
-/// A point in the stores of its vault.
 impl RowKey for (tresor_vocabulary::ids::VaultId, tresor_vocabulary::ids::PointId) {
     fn to_bytes(&self) -> Vec<u8> {
         [self.0.to_bytes(), self.1.to_bytes()].concat()
@@ -61,7 +59,7 @@ impl RowKey for (tresor_vocabulary::ids::VaultId, tresor_vocabulary::ids::PointI
     }
 }
 
-/// The one row of a table that has one.
+/// The key of a single-row table.
 impl RowKey for () {
     fn to_bytes(&self) -> Vec<u8> {
         Vec::new()
@@ -107,7 +105,6 @@ row_keys!(
     SessionId = u64
 );
 
-/// Rows of one kind by key.
 #[derive(Debug, Clone)]
 pub struct Table<K, V> {
     rows: BTreeMap<K, V>,
@@ -123,7 +120,7 @@ impl<K: RowKey, V> Default for Table<K, V> {
     }
 }
 
-/// What was not collected yet is no part of a table's value.
+/// Equality ignores which changes are still uncollected.
 impl<K: PartialEq, V: PartialEq> PartialEq for Table<K, V> {
     fn eq(&self, other: &Self) -> bool {
         self.rows == other.rows
@@ -141,7 +138,7 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         self.rows.contains_key(key)
     }
 
-    /// The row of a key, to be changed: it counts as changed.
+    /// Marks the row as changed.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let row = self.rows.get_mut(key)?;
         self.changed.insert(key.clone());
@@ -159,7 +156,7 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         Some(row)
     }
 
-    /// The row of a key; the refusal where there is none.
+    /// Like `get`, but a missing row is a refusal.
     pub(super) fn known(&self, what: &str, key: &K) -> Result<&V, Refusal>
     where
         K: Display,
@@ -173,7 +170,7 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         }
     }
 
-    /// Changes all rows. Those that are as before do not count as changed.
+    /// Applies `change` to all rows, and marks only those that differ afterwards.
     pub(super) fn change_all(&mut self, change: impl Fn(&mut V))
     where
         V: Clone + PartialEq,
@@ -240,7 +237,7 @@ impl<K: RowKey, V: Serialize + DeserializeOwned> Table<K, V> {
         self.rows.iter().map(move |(key, row)| stored(table, key, Some(row)))
     }
 
-    /// Rows after a key as they are stored, until so many bytes are reached; at least one if there is one.
+    /// Encodes the rows after `key` until `bytes_max` is reached. Returns at least one row if any is left.
     pub(super) fn after(&self, table: u8, key: Option<&[u8]>, bytes_max: usize) -> Vec<RowChange> {
         let from = match key.and_then(K::from_bytes) {
             Some(key) => Bound::Excluded(key),
@@ -303,7 +300,7 @@ pub(super) fn encode_row<V: Serialize>(row: &V) -> Vec<u8> {
     postcard::to_extend(row, vec![ROW_FORM]).expect("rows are plain data and memory can be had")
 }
 
-/// How many rows were looked up by their keys, so that tests count instead of timing.
+/// Counts lookups by key, so that tests count instead of timing.
 #[cfg(any(test, feature = "testing"))]
 pub mod looks {
     use std::cell::Cell;

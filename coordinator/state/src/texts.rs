@@ -6,17 +6,17 @@ use tresor_vocabulary::ids::is_name;
 
 use super::reply::Refusal;
 
-/// Longest name, label or other line for people, bytes.
+/// Longest name, label or other single line, bytes.
 const LINE_MAX: usize = 255;
 /// Longest text of several lines, bytes.
 const LINES_MAX: usize = 500;
-/// Longest path, bytes: what Linux takes.
+/// Longest path, bytes: the Linux limit.
 const PATH_MAX: usize = 4096;
-/// Longest schedule, retention or URL, bytes: no honest one has a tenth of it.
+/// Longest schedule, retention or URL, bytes. Real ones stay below a tenth of it.
 pub(super) const LONG_LINE_MAX: usize = 2048;
-/// Longest wrapped key or certificate, bytes: honest ones have a few hundred.
+/// Longest wrapped key or certificate, bytes. Real ones have a few hundred.
 const BLOB_MAX: usize = 64 * 1024;
-/// Labels of an item or a worker, of either kind.
+/// Limit of labels on an item or a worker, for each kind of label.
 const LABELS_MAX: usize = 64;
 /// How many points, or other elements of a list, one entry may have. More need several entries, because every other entry waits
 /// while one is applied. An entry of this size takes tens of milliseconds, and has a megabyte if it contains whole points.
@@ -31,7 +31,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Refusal> {
     Err(Refusal::invalid("name", rule))
 }
 
-/// A name for people: 1–255 bytes without control characters.
+/// Accepts 1–255 bytes without control characters.
 pub(super) fn check_label(field: &str, name: &str) -> Result<(), Refusal> {
     if name.is_empty() || name.len() > LINE_MAX || name.chars().any(char::is_control) {
         let rule = format!("must have 1 to {LINE_MAX} bytes and no control characters");
@@ -40,12 +40,11 @@ pub(super) fn check_label(field: &str, name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A line that may be empty: at most 255 bytes without control characters.
+/// Accepts 0–255 bytes without control characters.
 pub(super) fn check_line(field: &str, text: &str) -> Result<(), Refusal> {
     check_long_line(field, text, LINE_MAX)
 }
 
-/// A line that may be empty, of at most `max` bytes.
 pub(super) fn check_long_line(field: &str, text: &str, max: usize) -> Result<(), Refusal> {
     if text.len() > max || text.chars().any(char::is_control) {
         let rule = format!("must have at most {max} bytes and no control characters");
@@ -62,7 +61,7 @@ pub(super) fn check_path(field: &str, path: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Bytes that the state only keeps.
+/// Checks the length of opaque bytes.
 pub(super) fn check_blob(field: &str, bytes: &[u8]) -> Result<(), Refusal> {
     if bytes.len() > BLOB_MAX {
         return Err(Refusal::invalid(field, format!("must have at most {BLOB_MAX} bytes")));
@@ -86,7 +85,7 @@ pub(super) fn check_labels(field: &str, labels: &BTreeMap<String, String>) -> Re
     Ok(())
 }
 
-/// ◆ The work of an entry is bounded.
+/// ◆ Bounds the work of one entry.
 pub(super) fn check_batch<T>(field: &str, batch: &[T]) -> Result<(), Refusal> {
     if batch.len() > BATCH_MAX {
         let rule = format!("must be at most {BATCH_MAX}; send the rest in another request");
@@ -95,7 +94,7 @@ pub(super) fn check_batch<T>(field: &str, batch: &[T]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The part of a text that can be a name. A guest or another cluster wrote it, and no point may be lost because of it.
+/// Sanitises a name from a guest or another cluster. Refusing it could lose a point.
 pub(super) fn cleaned(text: &str) -> String {
     let text: String = text.chars().filter(|c| !c.is_control()).collect();
     shortened(&text, LINE_MAX)
@@ -116,7 +115,7 @@ pub(super) fn cleaned_lines(text: &str) -> String {
     lines
 }
 
-/// The beginning of a text, for what is better cut than refused.
+/// Truncates at a character boundary, for texts that are better cut than refused.
 pub(super) fn shortened(text: &str, max: usize) -> String {
     let mut end = text.len().min(max);
     while !text.is_char_boundary(end) {

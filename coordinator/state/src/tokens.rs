@@ -10,7 +10,7 @@ use super::texts::check_label;
 use super::{State, TOKENS_MAX};
 
 impl Token {
-    /// Whether it is good now: neither ended, nor past its time, nor used up.
+    /// Whether the token is valid: not revoked, expired or used up.
     pub fn is_good(&self, now: Time) -> bool {
         let uses = match &self.used_for {
             TokenUse::Api { .. } => 1,
@@ -76,7 +76,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Uses a join token up by one. The last check before anything is changed.
+    /// Consumes one use of a join token. This must be the last check before any change.
     pub(super) fn use_join_token(&mut self, id: Option<TokenId>, wanted: &str) -> Result<(), Refusal> {
         let Some(id) = id else {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Vaults: entered, claimed by a worker's job, deleted, forgotten.
+//! Adds, moves, deletes and removes vaults, and tracks their damaged points.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use super::texts::{BATCH_MAX, LONG_LINE_MAX, check_batch, check_blob, check_line
 use super::{State, VAULTS_MAX};
 
 impl State {
-    /// Enters a vault and queues the job that makes or claims it; answers with the job's number.
+    /// Adds a vault, and queues the job that creates or claims it. Replies with the job's number.
     pub(super) fn add_vault(&mut self, index: u64, actor: &Actor, spec: &VaultSpec) -> Result<Reply, Refusal> {
         check_name(&spec.name)?;
         check_long_line("url", &spec.url, LONG_LINE_MAX)?;
@@ -92,7 +92,7 @@ impl State {
                 "vault {name} protects {items} items; unprotect them, or protect them in another vault"
             )));
         }
-        // ◆ A machine may run on what such a job reads.
+        // ◆ A VM may be running on the data that such a job reads.
         let reads = |job: &JobId| {
             let row = self.jobs.get(job);
             row.is_some_and(|row| row.spec.vault == id && row.spec.work.is_apart())
@@ -105,20 +105,19 @@ impl State {
         self.check_unruled(&format!("vault {name}"), |rule| rule.vault == id)
     }
 
-    /// The job that deletes the data of a vault, if one waits or runs.
     pub fn open_deletion(&self, id: VaultId) -> Option<JobId> {
         let deletes = |job: &Job| job.spec.vault == id && job.spec.work == Work::Delete;
         self.open_jobs().find(|job| self.jobs.get(job).is_some_and(deletes))
     }
 
-    /// From here on nothing new begins in a vault. What waits there is cancelled, and what runs is to end; only restores go on to their end,
-    /// because half of a disk helps nobody. The deletion is leased when nothing else runs.
+    /// Blocks new jobs in a vault and cancels its open ones. Running restores finish, because half a disk is useless.
+    /// The deletion is leased when no other job runs.
     pub(super) fn begin_deletion(&mut self, id: VaultId) {
         let is_there = |job: &JobId| self.jobs.get(job).is_some_and(|job| job.spec.vault == id);
         for job in self.open_jobs().filter(is_there).collect::<Vec<_>>() {
             let restores = |job: &Job| job.running().is_some() && job.spec.work.restore().is_some();
             if !self.jobs.get(&job).is_some_and(restores) {
-                // What waits or runs can always be cancelled.
+                // Cancelling an open job cannot fail.
                 let _ = self.cancel(job);
             }
         }
@@ -131,8 +130,8 @@ impl State {
         self.clock.vaults = self.clock.applied;
     }
 
-    /// Notes that a deletion has done a step. True if another one follows: the claims and the header go only when the log knows that
-    /// all else is gone. So an attempt that finds no header knows whether that is its own work.
+    /// Records a finished deletion step, and returns whether another follows. The claims and the header are deleted only after the log knows
+    /// that all else is gone. So an attempt that finds no header knows whether the job itself deleted it.
     pub(super) fn goes_on_deleting(&mut self, id: VaultId) -> bool {
         let mut goes_on = false;
         self.vaults.change(&id, |vault| {
@@ -157,21 +156,21 @@ impl State {
         if let Some(main) = self.stores.get(&id).map(|row| row.main) {
             self.change_store(id, main, |store| url.clone_into(&mut store.url));
         }
-        // Workers are told where it is.
+        // This makes workers fetch the new URL.
         self.clock.vaults = self.clock.applied;
         self.catalogue_falls_behind(id);
         Ok(Reply::Done)
     }
 
-    /// Forgets a vault, a batch of rows with each entry: it may have millions.
+    /// Removes a vault from the log, one batch of rows per entry, because it may have millions.
     ///
-    /// Its points are not given up, since its objects stay: if it is claimed again, they are found again. What was given up of it before stays so.
+    /// Its objects stay, so its points are not purged, and a new claim finds them again. Points that were purged earlier stay purged.
     pub(super) fn remove_vault(&mut self, id: VaultId) -> Result<Reply, Refusal> {
         let vault = self.vaults.known("vault", &id)?;
         if vault.state != VaultState::Removing {
             self.check_protects_nothing(id, vault)?;
             let name = &vault.spec.name;
-            // What only keeps the vault goes with it; what somebody asked for is theirs to cancel.
+            // Maintenance jobs are cancelled with the vault. Users must cancel their own jobs.
             let waits = |job: &Job| matches!(job.state, JobState::Queued { .. });
             let upkeep = [true, false].map(|claims| self.open_upkeep(id, claims));
             let mut upkeep: Vec<JobId> = upkeep.into_iter().flatten().chain(self.open_deletion(id)).collect();
@@ -209,7 +208,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Drops items and points of a vault, at most so many; returns how many went.
+    /// Drops at most `max` items and points of a vault, and returns their number.
     fn drop_rows_of(&mut self, id: VaultId, max: usize) -> u64 {
         let mut left = max;
         while left > 0
@@ -238,7 +237,7 @@ impl State {
         Ok(Reply::Changed(self.note_findings(index, id, harmed)))
     }
 
-    /// From here on a commit of this vault has to have looked at these findings.
+    /// Flags damaged points. From now on, a commit in this vault must have seen these verify errors.
     pub(super) fn note_findings(&mut self, index: u64, id: VaultId, harmed: &[PointId]) -> u64 {
         let mut count = 0;
         for &found in harmed {
@@ -260,7 +259,7 @@ impl State {
         count
     }
 
-    /// Points that a verify found whole are not harmed any more: the next backup has stored what was lost, or the store has healed.
+    /// Clears the damage flag of points that a verify found intact: a later backup has uploaded the lost data, or the store has recovered.
     pub(super) fn clear_harm(&mut self, id: VaultId, looked_at: Option<PointId>, harmed: &[PointId]) {
         let still: BTreeSet<PointId> = harmed.iter().copied().collect();
         let harmed = self.views.harmed_in.get(&id).into_iter().flatten().copied();
@@ -276,7 +275,7 @@ impl State {
         }
     }
 
-    /// The catalogue in the store no longer says everything.
+    /// Marks the stored catalogue as outdated.
     pub(super) fn catalogue_falls_behind(&mut self, id: VaultId) {
         let index = self.clock.applied;
         if self.vaults.get(&id).is_some_and(|vault| vault.changed < index) {

@@ -1,10 +1,10 @@
-//! What verifies have found in a vault: the newest result of each level, and the damaged places.
+//! A vault's verify results: the newest result of each level, and the known damage.
 //!
-//! ◆ A less thorough verify says nothing about the findings of an earlier one: a check of all names finds no damage
-//! inside the objects. So a finding stays until a verify that looks at least as closely no longer finds it.
+//! ◆ A less thorough verify says nothing about the errors of an earlier one: a check of all names finds no damage
+//! inside the objects. So an error stays until a verify that is at least as thorough no longer finds it.
 //!
-//! Each lease tells its backup where the damage is. An index forgets it, and an index made from the store takes damaged
-//! frames for good. Only a verify of the whole vault at the level [`Level::All`] removes a place from the list.
+//! Each lease tells its backup where the damage is, because an index forgets it, and a rebuilt index takes damaged
+//! frames for intact. Only a verify of the whole vault at the level [`Level::All`] removes a span from the list.
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::damage::Damage;
@@ -18,36 +18,33 @@ use super::rows::Verified;
 use super::stores::{Store, StoreTask, Stores};
 use crate::work::VerifyJob;
 
-/// A verify of all of a vault.
+/// The result of one verify of a whole vault or store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Look {
-    /// How closely it looked.
     pub level: Level,
-    /// What it said.
     pub verified: Verified,
 }
 
-/// What verifies have said of a vault.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Examined {
-    /// Verifies of all of it, the newest last. One that a later one covers is not among them, so there is at most one of each level.
+    /// Verifies of the whole vault, the newest last. One that a later verify covers is dropped, so each level appears at most once.
     pub looks: Vec<Look>,
-    /// Where damage was found, and nothing has found it mended since.
+    /// Damage that no later verify has found repaired.
     pub damage: Damage,
 }
 
-/// What a verify says at its end.
+/// The final report of a verify.
 pub(super) struct Said<'a> {
     pub(super) harmed: &'a [PointId],
-    /// Whether those are all.
+    /// Whether `harmed` is complete.
     pub(super) is_all: bool,
     pub(super) findings: u64,
-    /// Where damage is, and whether that is all of it. Entries of the first form do not say.
+    /// The damage, and whether that list is complete. Entries of log version 1 have none.
     pub(super) damage: Option<(&'a Damage, bool)>,
 }
 
 impl State {
-    /// Verifies of all of a vault, the newest last, without those that a later one covers.
+    /// Verifies of the whole vault, the newest last, without those that a later one covers.
     pub fn looks(&self, id: VaultId) -> Vec<Look> {
         match self.examined.get(&id) {
             Some(row) if !row.looks.is_empty() => row.looks.clone(),
@@ -55,12 +52,12 @@ impl State {
         }
     }
 
-    /// The newest verify of all of a vault, or of one of its stores, that found something wrong which none since has found mended.
+    /// The newest verify of the whole vault, or of one store, whose errors no later verify has cleared.
     pub fn found_wrong(&self, id: VaultId) -> Option<Verified> {
         let looks: Vec<Look> = match self.stores.get(&id).filter(|row| !row.is_alone()) {
             Some(row) => {
                 let staying = row.stores.values().filter(|store| store.stays());
-                // While only one store counts, its verifies are noted as those of the vault.
+                // While only one store is trusted, its verifies are recorded as the vault's.
                 let of_vault = row
                     .others(row.main)
                     .next()
@@ -74,7 +71,7 @@ impl State {
         wrong.max_by_key(|verified| verified.at)
     }
 
-    /// When a verify that read all of a vault ended last. Of several stores, the one that was read first counts.
+    /// When the vault was last read in full. With several stores, the oldest of their times.
     pub fn read_whole_at(&self, id: VaultId) -> Option<Time> {
         if let Some(row) = self.stores.get(&id).filter(|row| !row.is_alone()) {
             let staying = row.stores.values().filter(|store| store.stays());
@@ -86,7 +83,7 @@ impl State {
         newest.map(|look| look.verified.at)
     }
 
-    /// When a verify of all of a vault ended last, at any level. Of several stores, the one that was verified first counts.
+    /// When the whole vault was last verified, at any level. With several stores, the oldest of their times.
     pub fn verified_at(&self, id: VaultId) -> Option<Time> {
         let newest = |looks: &[Look]| looks.last().map(|look| look.verified.at);
         match self.stores.get(&id).filter(|row| !row.is_alone()) {
@@ -95,12 +92,11 @@ impl State {
         }
     }
 
-    /// Where damage is known in a vault.
     pub fn known_damage(&self, id: VaultId) -> Damage {
         self.examined.get(&id).map(|row| row.damage.clone()).unwrap_or_default()
     }
 
-    /// The newest verify, from entries of the first form. It has its job's level, or the closest level if the job is forgotten.
+    /// The newest verify, from entries of log version 1. It has its job's level, or the most thorough level if the job was dropped.
     fn look_before(&self, id: VaultId) -> Option<Look> {
         let verified = self.vaults.get(&id)?.verified?;
         let level = match self.jobs.get(&verified.job).map(|job| &job.spec.work) {
@@ -113,7 +109,7 @@ impl State {
         })
     }
 
-    /// Takes what the verify of a job has found, under the session that it ran in.
+    /// Applies the result of a verify job that ran in `session`.
     pub(super) fn take_findings(
         &mut self,
         index: u64,
@@ -121,7 +117,7 @@ impl State {
         (vault, point, level): (VaultId, Option<PointId>, Level),
         said: &Said<'_>,
     ) {
-        // ◆ Only a verify that looked at everything can say that nothing is wrong. It says nothing about damage that was found since it began.
+        // ◆ Only a verify at the level `All` can clear damage, and only if no damage was reported since it began.
         let found_since = self.vaults.get(&vault).is_none_or(|row| row.findings > session.0);
         let saw_all = level == Level::All && !found_since;
         if said.is_all && saw_all {
@@ -148,7 +144,7 @@ impl State {
             job: id,
             findings,
         };
-        // Entries of the first form make no row, because members of that version have no such table.
+        // Entries of log version 1 create no row, because coordinators of that version have no such table.
         if said.damage.is_some() || self.examined.contains(&vault) {
             let mut looks = self.looks(vault);
             looks.retain(|look| !level.covers(look.level));
@@ -160,9 +156,9 @@ impl State {
         }
     }
 
-    /// Takes what was found in one of several stores.
+    /// Applies the result of a verify of one replica.
     ///
-    /// What is wrong there harms no point as long as another store is whole. A copy job mends it, and says what no store has whole.
+    /// Damage there affects no point while another store is intact. A copy job repairs it, and reports data that is intact nowhere.
     pub(super) fn take_store_findings(
         &mut self,
         index: u64,
@@ -213,13 +209,13 @@ impl State {
             store.looks.push(Look { level, verified });
         });
         if findings > 0 {
-            // Another store is whole, so this is never refused.
+            // Another store is trusted, so this is never refused.
             let why = "a verify found that something is wrong there";
             let _ = self.doubt_store(vault, number, why, &found.damage);
         }
     }
 
-    /// A vault has one store again. What is known of that one is known of the vault.
+    /// Makes the last remaining store's verify results those of the vault.
     pub(super) fn take_last_store(&mut self, id: VaultId, looks: Vec<Look>, damage: &Damage) {
         let newest = looks.last().map(|look| look.verified);
         self.vaults.change(&id, |vault| vault.verified = newest);
@@ -227,7 +223,7 @@ impl State {
         self.lose(id, damage);
     }
 
-    /// No store has something whole any more.
+    /// Records damage that no store can repair.
     pub(super) fn lose(&mut self, id: VaultId, damage: &Damage) {
         if self.note_damage(id, damage, false) {
             self.note_findings(self.clock.applied, id, &[]);
@@ -239,7 +235,7 @@ impl State {
     pub(super) fn note_damage(&mut self, vault: VaultId, found: &Damage, is_all: bool) -> bool {
         let before = self.known_damage(vault);
         let now: Damage = match is_all {
-            // ◆ The packs of an eviction are whole until its worker deletes them.
+            // ◆ Evicted packs stay intact until the worker deletes them, so a verify must not clear them.
             true => found
                 .spans()
                 .iter()
@@ -251,14 +247,14 @@ impl State {
         let is_new = !before.covers(&now);
         if now != before {
             self.change_examined(vault, |row| row.damage = now);
-            // The owners of index slots ask for it again.
+            // This makes the owners of index slots fetch the damage again.
             self.clock.vaults = self.clock.applied;
             self.catalogue_falls_behind(vault);
         }
         is_new
     }
 
-    /// Damage in packs that are gone harms nothing any more. ◆ Only spans exactly as the worker was told: others may have grown since.
+    /// Drops the damage in deleted packs. ◆ Only spans that exactly match those the worker received are dropped: others may have grown since.
     pub(super) fn forget_damage(&mut self, vault: VaultId, gone: &Damage) {
         let known = self.known_damage(vault);
         let left = known.spans().iter().filter(|span| !gone.spans().contains(span));

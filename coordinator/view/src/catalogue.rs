@@ -1,16 +1,16 @@
 //! The contents of a vault's catalogue: everything that coordinators know about the vault and its manifests do not say.
 //!
-//! A worker encrypts two parts. Hidden points and known damage are for whoever reads the vault or takes it over. The
-//! vault's rows in their stored form are only for a coordinator that has lost its log.
+//! A worker encrypts two parts. Soft-deleted points and known damage are for any reader or new owner of the vault. The
+//! vault's encoded rows are only for a coordinator that has lost its log.
 //!
 //! ```text
 //! 1        form
 //! …        the header, in postcard
 //! rows     each in postcard: table · key · row
 //! ```
-//! The rows of a large vault are in several parts. Together they have at most `CATALOGUE_BYTES_MAX`, which is enough for all points that a cluster
-//! may have. If there is still too much, visible points are left out, because they have manifests in the vault. The rows are collected a few thousand
-//! at a time, so that the log goes on. If a collected row changes meanwhile, the catalogue is outdated again, and the next one has the change.
+//! The rows of a large vault span several parts, with at most `CATALOGUE_BYTES_MAX` in total. That fits all points that a cluster may have.
+//! If there is still too much, visible points are left out, because they have manifests in the vault. The rows are collected a few thousand
+//! at a time, so that the log is not blocked. If a collected row changes meanwhile, the catalogue is outdated again, and the next one has the change.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -26,37 +26,35 @@ use crate::state::rows::Point;
 use crate::state::table::RowChange;
 use crate::state::{RowOf, State};
 
-/// The form written now.
+/// The current format version.
 const FORM: u8 = 1;
-/// What the rows of a catalogue may take: the sealing side takes 960 MiB in parts. A point's row has some 110 bytes, so the most points that a cluster may have
-/// take a third of a gigabyte, and its items with many disks as much again.
+/// Size limit of a catalogue's rows; the worker can seal 960 MiB in parts. A point's row has about 110 bytes, so a cluster's maximum of
+/// points takes a third of a gigabyte. Items with many disks take as much again.
 pub(crate) const CATALOGUE_BYTES_MAX: usize = 900 << 20;
-/// Hidden points of one catalogue: two thirds of what the format takes. The newest are kept: the oldest are about to be given up.
+/// Limit of soft-deleted points: two thirds of the format's limit. The newest are kept, because the oldest will soon be purged.
 pub(crate) const HIDDEN_MAX: usize = 100_000;
-/// Held points beside the rows, for a cluster that takes the vault over without its rows: as many as the format takes.
+/// Limit of held points outside the rows, for a cluster that takes the vault over without them. It equals the format's limit.
 pub(crate) const HELD_MAX: usize = 20_000;
-/// Both take, with the rows that stay beside them and the hashes of parts, less than a small object of the store.
+/// Both lists, the inline rows and the hashes of the parts must fit into one small object of the store.
 const _: () = assert!(HIDDEN_MAX * 72 + HELD_MAX * 280 + DAMAGE_BYTES_MAX + (1 << 20) < (15 << 20));
-/// What the points of a cluster and ten thousand of its largest items take, at the most.
+/// A cluster's maximum of points, and ten thousand of the largest items, must fit.
 const _: () = assert!(crate::state::POINTS_MAX as usize * 160 + 10_000 * (16 << 10) < CATALOGUE_BYTES_MAX);
-/// Room for the header, whose texts have bounds of their own.
+/// Space reserved for the header, whose texts have their own bounds.
 const HEADER_BYTES_MAX: usize = 4096;
-/// Longest key and row that are read.
+/// Longest key and row that the decoder accepts.
 const KEY_BYTES_MAX: usize = 64;
 const ROW_BYTES_MAX: usize = 4 << 20;
 
-/// What the rows are of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     pub cluster: [u8; 16],
-    /// The cluster's name.
     pub cluster_name: String,
     pub vault: VaultId,
-    /// The number of the catalogue: the log index of the lease under which it is put.
+    /// The catalogue's number: the log index of the lease that uploads it.
     pub index: u64,
     /// The cluster's clock.
     pub time: Time,
-    /// Whether all rows of the vault follow: else some did not fit.
+    /// False if some rows did not fit.
     pub is_whole: bool,
 }
 
@@ -73,7 +71,7 @@ pub struct HeldPoint {
     pub reason: Box<str>,
 }
 
-/// What is to be sealed.
+/// A catalogue before encryption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Catalogue {
     pub hidden: Vec<HiddenPoint>,
@@ -85,50 +83,46 @@ pub struct Catalogue {
     pub is_whole: bool,
 }
 
-/// The rows of a catalogue, decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decoded {
-    /// What they are of.
     pub header: Header,
     pub rows: Vec<StoredRow>,
 }
 
-/// Why the rows of a catalogue cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogueError {
-    /// Written by a later program.
+    /// Written by a newer version.
     #[error(
         "the catalogue's state has form {0}, and this program knows up to {FORM}: update tresor on this coordinator"
     )]
     Form(u8),
-    /// Not what was written.
     #[error("the catalogue's state is damaged: {0}")]
     Damaged(&'static str),
 }
 
-/// Items and points that one step looks at: a few milliseconds, in which nothing can be applied.
+/// Items and points that one step visits. That takes a few milliseconds, during which no entry can be applied.
 const STEP: usize = 10_000;
 
-/// How far an [`Encoder`] is.
+/// The position of an [`Encoder`]. Each phase resumes at the cursor that it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Looks for points that say more than their manifests, after that item.
+    /// Finds points whose rows say more than their manifests.
     Look(Option<ItemId>),
-    /// Writes items and their policies, after that item.
+    /// Writes items and their policies.
     Items(Option<ItemId>),
-    /// Writes what [`Phase::Look`] found, from there on.
+    /// Writes the points that [`Phase::Look`] found.
     Special(usize),
-    /// Writes points that are given up, after that one.
+    /// Writes purged points.
     GivenUp(Option<PointId>),
-    /// Writes all other points, after that item.
+    /// Writes all other points.
     Others(Option<ItemId>),
     /// All is written, or nothing more fits.
     Done,
 }
 
-/// Gathers what a catalogue holds, the rows first that stand nowhere else: the marks (with the head of the audit trail), the vault, what verifies found, how its
-/// space is freed, rules for its machines, its items and their policies, points that are held, hidden or harmed, points that are given up, and then other points,
-/// the newest of each item first.
+/// Collects a catalogue's rows, starting with those that exist nowhere else. The order is: `Marks` (with the head of the audit trail),
+/// the vault, verify results, garbage collection, rules, items and their policies. Then come held, soft-deleted or damaged points,
+/// purged points, and all other points, each item's newest first.
 #[derive(Debug, Clone)]
 pub struct Encoder {
     vault: VaultId,
@@ -138,13 +132,12 @@ pub struct Encoder {
     special: Vec<PointId>,
     policies: BTreeSet<PolicyId>,
     rows: Vec<u8>,
-    /// What the rows may take.
+    /// The size limit of `rows`.
     room: usize,
     is_whole: bool,
 }
 
 impl Encoder {
-    /// Of a vault.
     pub fn new(vault: VaultId) -> Self {
         Self {
             vault,
@@ -159,9 +152,7 @@ impl Encoder {
         }
     }
 
-    /// Looks at some more; whether that was all.
-    ///
-    /// Cost: a look at `STEP` items and points, and the points of one item.
+    /// Does one step, and returns whether the encoder is done. A step visits `STEP` items and points, plus the points of one item.
     pub fn step(&mut self, state: &State) -> bool {
         match self.phase {
             Phase::Look(after) => self.look(state, after),
@@ -174,7 +165,7 @@ impl Encoder {
         self.phase == Phase::Done
     }
 
-    /// Items of the vault after one, with a bound; and where the next step goes on, if there are more.
+    /// A bounded batch of the vault's items after `after`, and the next step's cursor if there are more.
     fn items(
         &self,
         state: &State,
@@ -326,7 +317,7 @@ impl Encoder {
         self.write(state, RowOf::Point(point)) && self.write(state, RowOf::Note(point))
     }
 
-    /// Writes a row; whether it did. When one does not fit, the writing ends. A row that is gone by now is written as well as can be.
+    /// Writes a row, and returns false if it does not fit, which ends the encoding. A row that was deleted meanwhile counts as written.
     fn write(&mut self, state: &State, row: RowOf) -> bool {
         state.stored(row).is_none_or(|row| self.write_row(row))
     }
@@ -345,7 +336,7 @@ impl Encoder {
         fits
     }
 
-    /// What was gathered, as the catalogue with that number. None if there is no cluster or no such vault (any more).
+    /// Builds the catalogue with the number `index`. None if the cluster or the vault does not exist.
     pub fn finish(self, state: &State, index: u64) -> Option<Catalogue> {
         let cluster = state.cluster()?;
         state.vaults().get(&self.vault)?;
@@ -402,7 +393,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, CatalogueError> {
 }
 
 impl Decoded {
-    /// The rows as a state that knows nothing but this vault.
+    /// Loads the rows into a state that has only this vault.
     pub fn state(self) -> Result<State, LoadError> {
         State::load(self.rows)
     }

@@ -1,8 +1,8 @@
-//! Decides whether each item is backed up as its policy wants. Pure.
+//! Decides whether each item complies with its policy. Pure.
 //!
-//! Each good backup makes the next one due, and so does a new policy. An item is **late** if that backup has not succeeded some
-//! time after it was due. It is never late before the policy's `late_after` has passed since the last good backup. So a weekly
-//! policy is not late on its second day. A policy for every 15 minutes may be late only after a day, if a person said so.
+//! Each successful backup makes the next one due, and so does a new policy. An item is **late** if that backup has not succeeded some
+//! time after it was due. It is never late before the policy's `late_after` has passed since the last successful backup. So a weekly
+//! policy is not late on its second day. A policy for every 15 minutes can be configured to be late only after a day.
 
 use std::collections::BTreeMap;
 
@@ -17,25 +17,22 @@ use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::{Item, Policy};
 
-/// How long after a backup was due its item is late at the earliest, milliseconds: an hour for it to be started, run and, maybe, be tried again. Less where
-/// the policy's own bound is less.
+/// Grace period for a due backup to start, run and perhaps retry, milliseconds. A smaller `late_after` shortens it.
 pub(crate) const LATE_GRACE_MS: i64 = 3600 * 1000;
 
-/// How an item stands, in one word; the first that is true.
+/// An item's state. The first variant that applies wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ItemState {
-    /// It is not backed up any more; only its points are left.
+    /// The item is no longer backed up; only its points are left.
     Unprotected,
-    /// Its newest point cannot be restored whole.
+    /// The item's newest point cannot be fully restored.
     Damaged,
-    /// Its newest job failed.
+    /// The item's newest job failed.
     Failing,
-    /// It has no point yet.
+    /// The item has no point yet.
     Never,
     Late,
-    /// Nothing says when it is backed up.
     NoSchedule,
-    /// As its policy wants.
     Ok,
 }
 
@@ -62,7 +59,7 @@ impl ItemState {
         }
     }
 
-    /// The state of that name; `no-schedule` is read, too.
+    /// Parses a state's name. Also accepts `no-schedule`.
     pub fn read(text: &str) -> Option<Self> {
         let text = text.replace('-', " ");
         Self::ALL.into_iter().find(|state| state.text() == text)
@@ -72,19 +69,19 @@ impl ItemState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ItemStanding {
     pub state: ItemState,
-    /// Its newest visible point.
+    /// The newest visible point.
     pub newest: Option<(PointId, Time)>,
-    /// When it is backed up next by itself.
+    /// The next scheduled backup.
     pub next_due: Option<Time>,
     pub late_since: Option<Time>,
-    /// Nothing says when it is backed up, although it is protected.
+    /// The item is protected, but has no schedule.
     pub unscheduled: bool,
-    /// Its newest job failed, although it is protected.
+    /// The item is protected, and its newest job failed.
     pub failing: bool,
 }
 
 impl ItemStanding {
-    /// Whether that is true of it, whatever else is.
+    /// Whether `state` applies, even if another state takes precedence.
     pub fn is(&self, state: ItemState) -> bool {
         let protected = self.state != ItemState::Unprotected;
         match state {
@@ -98,7 +95,6 @@ impl ItemStanding {
     }
 }
 
-/// Counts items of a state.
 pub fn count(counts: &mut v1::ItemCounts, state: ItemState, items: u64) {
     *match state {
         ItemState::Unprotected => &mut counts.unprotected,
@@ -111,7 +107,7 @@ pub fn count(counts: &mut v1::ItemCounts, state: ItemState, items: u64) {
     } += items;
 }
 
-/// All policies at one moment: what their items share is worked out once.
+/// Evaluates items at one instant. Computes each policy's calendar position once for all its items.
 #[derive(Debug)]
 pub struct Board<'p> {
     plans: &'p Plans,
@@ -149,7 +145,7 @@ impl<'p> Board<'p> {
         standing.unscheduled = calendar_of.is_none();
         let last = item.last_occurrence.map(Time::timestamp);
         let since = state.due_since(id).unwrap_or(item.since).timestamp();
-        // The jitter is drawn for the item, or for all machines that are backed up with it.
+        // The jitter is seeded per item, or per consistency group.
         let drawn_for = state.group_of(id, item).map_or(id.0, |policy| policy.0);
         standing.next_due = calendar_of.and_then(|calendar| match calendar.decide(&drawn_for, last, since) {
             Decision::Start(due) | Decision::Wait(due) => Some(due.at.into()),
@@ -161,7 +157,7 @@ impl<'p> Board<'p> {
         standing.state = match () {
             () if is_damaged => ItemState::Damaged,
             () if standing.failing => ItemState::Failing,
-            // Say why there is no point, and what to do.
+            // This state tells the user why there is no point, and what to do.
             () if newest.is_none() && standing.unscheduled => ItemState::NoSchedule,
             () if newest.is_none() => ItemState::Never,
             () if standing.late_since.is_some() => ItemState::Late,
@@ -171,7 +167,7 @@ impl<'p> Board<'p> {
         standing
     }
 
-    /// From when on an item is late, if nothing is done; none: it cannot be.
+    /// When the item becomes late without another backup; none: never.
     pub fn late_at(&self, state: &State, item: &Item) -> Option<Time> {
         let id = item.spec.policy?;
         let policy = state.policies().get(&id)?;
@@ -219,7 +215,7 @@ impl<'p> Board<'p> {
     }
 }
 
-/// From when on an item is waited for: its last good backup, or the moment from which the policy as it is holds for it.
+/// The time from which lateness counts: the last successful backup, or when the current policy began to apply, if that is later.
 fn counted_from(item: &Item, policy: &Policy) -> Time {
     let since = item.since.max(policy.since);
     item.last_success.map_or(since, |last| last.max(since))
@@ -229,7 +225,7 @@ fn calendar(plans: &Plans, policy: PolicyId) -> Option<&Compiled> {
     plans.get(policy)?.ok()?.calendar.as_ref()
 }
 
-/// By when the first backup after `base` has to have started, whatever an item's jitter is.
+/// The latest start of the first backup after `base`, for any jitter.
 fn first_due(calendar: &Compiled, policy: &Policy, base: Time) -> Option<Time> {
     let occurrence = calendar.next_after(base.timestamp())?;
     let latest = occurrence

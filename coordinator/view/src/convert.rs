@@ -22,7 +22,7 @@ use crate::state::rows::{
 use crate::state::work::{BackupJob, GroupBackupJob};
 use crate::state::{State, UNDO_MS};
 
-/// Where all coordinators are, by their numbers.
+/// The addresses of all coordinators, ordered by member number.
 pub fn coordinators(state: &State) -> Vec<String> {
     let present = state.members().values().filter(|member| !member.removed);
     let addresses = present.map(|member| member.address.clone());
@@ -33,29 +33,29 @@ fn named(name: Option<&String>, id: &impl ToString) -> String {
     name.cloned().unwrap_or_else(|| id.to_string())
 }
 
-/// A vault's name; its id where it is gone.
+/// A vault's name, or its id if the vault is gone.
 pub fn vault_name(state: &State, id: VaultId) -> String {
     named(state.vaults().get(&id).map(|vault| &vault.spec.name), &id)
 }
 
-/// An item's name; its id where it is gone.
+/// An item's name, or its id if the item is gone.
 pub fn item_name(state: &State, id: ItemId) -> String {
     named(state.items().get(&id).map(|item| &item.spec.name), &id)
 }
 
-/// The time zone of an item's policy; empty where it has none.
+/// The time zone of an item's policy; empty without a policy.
 pub(crate) fn zone_of(state: &State, id: Option<ItemId>) -> String {
     let item = id.and_then(|id| state.items().get(&id));
     let policy = item.and_then(|item| state.policies().get(&item.spec.policy?));
     policy.map(|policy| policy.spec.zone.clone()).unwrap_or_default()
 }
 
-/// A worker's name, also of a removed one; its number where it is not known.
+/// A worker's name, even after its removal, or its number if it is unknown.
 pub fn worker_name(state: &State, id: WorkerId) -> String {
     named(state.workers().get(&id).map(|worker| &worker.name), &id)
 }
 
-/// A vault. `presence` knows whether a command lends its key.
+/// `presence` knows whether a command lends the vault's key.
 pub fn vault(state: &State, presence: &Presence, id: VaultId, vault: &Vault) -> v1::Vault {
     let (made, claim) = match vault.state {
         VaultState::Claiming => ("being made", 0),
@@ -117,7 +117,7 @@ pub fn policy(state: &State, id: PolicyId, policy: &Policy) -> v1::Policy {
     }
 }
 
-/// In plain words what it means that the machines of a policy belong together.
+/// Describes a policy's consistency group in plain words.
 fn together_words(together: Together) -> &'static str {
     match together {
         Together::Freeze => "Its machines are backed up as they were at one moment, with frozen file systems.",
@@ -131,7 +131,7 @@ pub fn item(state: &State, board: &Board<'_>, id: ItemId, item: &Item) -> v1::It
     item_standing(state, id, item, &standing, points)
 }
 
-/// An item that has just gone, since it is neither protected nor has points.
+/// An item that was just dropped, because it is unprotected and has no points.
 pub fn gone_item(state: &State, board: &Board<'_>, id: ItemId, item: &Item) -> v1::Item {
     let item = Item {
         protected: false,
@@ -165,10 +165,10 @@ fn item_standing(state: &State, id: ItemId, item: &Item, standing: &ItemStanding
         late_since: time_text(standing.late_since),
         last_success: time_text(item.last_success),
         zone: zone_of(state, Some(id)),
-        // Who knows what workers see adds it.
+        // Callers that have the workers' VM inventory fill this in.
         machine_at: String::new(),
         distrusted_since: time_text(machine.and_then(|machine| machine.distrusted)),
-        // Whoever searches adds them, if somebody asked.
+        // The item search fills these in on request.
         days: String::new(),
         bytes: None,
         last_host: state.noted_host(id).unwrap_or_default().to_owned(),
@@ -196,7 +196,7 @@ fn item_spec_message(state: &State, spec: &ItemSpec) -> v1::ItemSpec {
     }
 }
 
-/// What a message asks an item to be, in `vault`; names, labels and numbers are checked by the state.
+/// Parses the spec of an item in `vault`. The state checks names, labels and numbers.
 pub fn item_spec(state: &State, message: &v1::ItemSpec, vault: VaultId) -> Result<ItemSpec, RequestError> {
     let disk = |disk: &v1::AdminDisk| {
         Ok(DiskSpec {
@@ -244,7 +244,7 @@ pub fn point(state: &State, id: PointId, point: &Point) -> v1::Point {
     }
 }
 
-/// States of jobs, as they travel.
+/// The wire names of job states.
 pub const JOB_STATES: [&str; 5] = ["queued", "running", "done", "failed", "cancelled"];
 
 pub fn job_state_text(state: JobState) -> &'static str {
@@ -264,19 +264,18 @@ pub fn item_of(state: &State, job: &Job) -> Option<ItemId> {
     }
 }
 
-/// As `zone_of`, of what a job is about. Machines of one job are under one policy.
+/// Like `zone_of`, for a job's item. All VMs of one job share a policy.
 pub fn zone_of_job(state: &State, job: &Job) -> String {
     let several = job.spec.work.items().first().copied();
     zone_of(state, item_of(state, job).or(several))
 }
 
-/// Names of items, for people.
 pub(crate) fn items_text(state: &State, items: &[ItemId]) -> String {
     let names: Vec<String> = items.iter().map(|item| item_name(state, *item)).collect();
     names.join(", ")
 }
 
-/// A job. `progress` is what its worker said last, where it runs.
+/// `progress` is the worker's latest report, if the job is running.
 pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) -> v1::Job {
     let running = job.running();
     let progress = progress.filter(|_| running.is_some()).cloned().unwrap_or_default();
@@ -335,14 +334,14 @@ pub fn job(state: &State, id: JobId, job: &Job, progress: Option<&JobProgress>) 
         target: target.unwrap_or_default(),
         cancel_requested: job.cancel_requested,
         findings: job.findings,
-        // This is not in the log. Whoever shows a single job adds it.
+        // The report is not in the log. Callers that show a single job add it.
         report: None,
         machines: machines_of_job(state, job),
         served: progress.served,
     }
 }
 
-/// Each machine of a job that has several.
+/// The VMs of a group backup.
 fn machines_of_job(state: &State, job: &Job) -> Vec<v1::JobMachine> {
     let Work::Together(GroupBackupJob { made, .. }) = &job.spec.work else {
         return Vec::new();
@@ -385,7 +384,7 @@ pub fn attempt_message(state: &State, number: usize, attempt: &Attempt) -> v1::A
     }
 }
 
-/// A worker's state, as it travels: `joined` before it was ever there, `silent` where it was not heard of lately.
+/// The wire name of a worker's state: `joined` before its first registration, `silent` without a recent heartbeat.
 pub fn worker_state(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> &'static str {
     match () {
         () if worker.drained => "drained",
@@ -395,7 +394,7 @@ pub fn worker_state(state: &State, presence: &Presence, id: WorkerId, worker: &W
     }
 }
 
-/// How many slots of the index each worker has: counted once for many of them.
+/// The number of index slots per worker, counted once for all workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SlotCounts(BTreeMap<WorkerId, u32>);
 
@@ -413,8 +412,8 @@ impl SlotCounts {
     }
 }
 
-/// Protected items by the host that reads their disks, and there by what else a worker needs for them: gathered once for many workers, of which each looks
-/// at those of its own host and of any. Machines are where a worker sees them.
+/// Protected items, grouped by host and then by their other requirements on a worker. It is built once for all workers, and each looks up
+/// its own host and "any host". A VM counts for the worker that sees it.
 #[derive(Debug)]
 pub struct Reach<'s> {
     state: &'s State,
@@ -424,7 +423,7 @@ pub struct Reach<'s> {
 
 /// A vault, and the labels that a worker must have.
 type Needs<'s> = (VaultId, &'s BTreeMap<String, String>);
-/// One item, and how many there are like it.
+/// A sample item, and the number of items with the same requirements.
 type Alike<'s> = (&'s ItemSpec, u64);
 
 impl<'s> Reach<'s> {
@@ -448,7 +447,7 @@ impl<'s> Reach<'s> {
         Self { state, of, machines }
     }
 
-    /// How many of them a worker can back up: it reaches their disks and their vaults' stores.
+    /// How many items a worker can back up, because it reaches their disks and their vaults' stores.
     pub fn of(&self, id: WorkerId, worker: &Worker) -> u64 {
         if !worker.facts.jobs {
             return 0;
@@ -462,7 +461,7 @@ impl<'s> Reach<'s> {
     }
 }
 
-/// A worker. One that this leader has not heard of at all is silent since the leader's process began, at least.
+/// A worker that this leader has never heard from counts as offline since the leader's process started.
 pub fn worker(
     state: &State,
     presence: &Presence,
@@ -493,7 +492,7 @@ pub fn worker(
     }
 }
 
-/// A token, without what is secret in it: that is not here.
+/// The state has no token secrets, so the message has none.
 pub fn token(id: TokenId, token: &Token) -> v1::Token {
     let (kind, role, uses_left) = match &token.used_for {
         TokenUse::Api { role } => ("api", role, 0),
@@ -511,7 +510,7 @@ pub fn token(id: TokenId, token: &Token) -> v1::Token {
     }
 }
 
-/// A channel of notifications, and how it stands.
+/// A notification channel with its delivery status.
 pub fn channel(state: &State, channel: &Channel, has_secret: bool, console: String) -> v1::ChannelRow {
     let spec = &channel.spec;
     let (kind, target, to, from) = match &spec.target {
@@ -551,7 +550,7 @@ pub fn channel(state: &State, channel: &Channel, has_secret: bool, console: Stri
     }
 }
 
-/// An entry of the audit trail. Who did it is told as the chain has it, with the name that people know.
+/// An audit entry. The actor appears as in the hash chain, followed by its display name.
 pub fn audited(state: &State, seq: u64, entry: &Audited) -> v1::AuditEntry {
     let name = match &entry.actor {
         Actor::Token(id) => state.tokens().get(id).map(|token| token.name.as_str()),

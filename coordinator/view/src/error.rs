@@ -1,8 +1,8 @@
-//! Errors in a request, as far as its text and the state show them.
+//! Request errors that can be detected from the request and the state.
 
 use tresor_vocabulary::failure;
 
-/// Longest text of a caller that an error repeats, characters.
+/// Longest caller-supplied text that an error quotes, characters.
 const SHOWN_MAX: usize = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -13,7 +13,7 @@ pub enum RequestError {
     Missing {
         /// `item`, `point`, …
         what: &'static str,
-        /// As it was asked for, shortened.
+        /// The requested name, shortened.
         name: String,
     },
     #[error("{name} can mean more than one {what}: {found}")]
@@ -74,7 +74,7 @@ impl RequestError {
     }
 }
 
-/// What a name or an id means, or that there is none.
+/// Turns a failed lookup into `Missing`.
 pub fn found<T>(it: Option<T>, what: &'static str, name: impl std::fmt::Display) -> Result<T, RequestError> {
     it.ok_or_else(|| RequestError::missing(what, name))
 }
@@ -95,7 +95,7 @@ pub fn list_hint(what: &str) -> &'static str {
     }
 }
 
-/// A text of somebody else, shortened.
+/// Shortens an untrusted text for display.
 pub fn shown(text: &str) -> String {
     text.chars().take(SHOWN_MAX).collect()
 }

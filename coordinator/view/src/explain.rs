@@ -19,7 +19,7 @@ pub(crate) use point::explain_point;
 
 const KINDS: [&str; 3] = ["job", "item", "point"];
 
-/// What a thing is, and the reasons for it, the most important first.
+/// The subject's state, and the reasons for it, the most important first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
     pub what: String,

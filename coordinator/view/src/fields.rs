@@ -11,12 +11,12 @@ use super::error::{RequestError, shown};
 use crate::schedule::words::{parse_span, span_text as short_span_text};
 use crate::state::entry::{IdempotencyKey, Time};
 
-/// Longest span of a validity, an age or a jitter: a hundred years is no limit to anybody, and cannot overflow.
+/// Longest validity, age or jitter. A hundred years restricts nobody, and cannot overflow.
 const SPAN_MAX_MS: i64 = 100 * 366 * DAY_MS;
 const DAY_MS: i64 = 24 * 3600 * 1000;
-/// Formats of images that can be named.
+/// The image formats that a request can name.
 pub(crate) const FORMATS: [&str; 7] = ["raw", "qcow2", "vhdx", "vhd", "vhd-fixed", "vmdk", "vdi"];
-/// Longest path, bytes: what Linux takes.
+/// Longest path, bytes: the Linux limit.
 const PATH_MAX: usize = 4096;
 
 pub fn key(bytes: &[u8]) -> Result<IdempotencyKey, RequestError> {
@@ -25,9 +25,9 @@ pub fn key(bytes: &[u8]) -> Result<IdempotencyKey, RequestError> {
         .map_err(|_| RequestError::invalid("idempotency_key", "must have 16 bytes, drawn at random for each change"))
 }
 
-/// The last moment that a text means. It may be RFC 3339, or a date with or without a time in `zone`. A date alone means the whole day.
+/// Parses a time to the last instant that it covers: RFC 3339, or a date with an optional time in `zone`. A date alone covers the whole day.
 ///
-/// If clocks went back, this is the later of both moments. For a time that was skipped, it is the moment after the gap.
+/// A time that a clock change repeats gives the later instant. A skipped time gives the instant after the gap.
 pub fn parse_moment(text: &str, zone: &TimeZone) -> Option<Timestamp> {
     let text = text.trim();
     if let Ok(moment) = text.parse::<Timestamp>() {
@@ -53,10 +53,9 @@ pub fn parse_moment(text: &str, zone: &TimeZone) -> Option<Timestamp> {
     zone.to_ambiguous_timestamp(end).later().ok()
 }
 
-/// How a moment is written.
 pub(crate) const MOMENT_RULE: &str = "must be RFC 3339, or a date with or without a time: 2026-11-22, 2026-11-22 03:00";
 
-/// A moment in the future: until when something is kept. Empty: none. Dates are meant whole, in UTC.
+/// Parses a future time, such as a keep-until date. Empty: none. A date alone means the end of that day in UTC.
 pub fn future(field: &str, text: &str, now: Time) -> Result<Option<Time>, RequestError> {
     if text.is_empty() {
         return Ok(None);
@@ -70,7 +69,7 @@ pub fn future(field: &str, text: &str, now: Time) -> Result<Option<Time>, Reques
     Ok(Some(moment))
 }
 
-/// A span in milliseconds: `5d`, `26h`, `1h30m`, `30s`. Empty: none.
+/// Parses a duration into milliseconds: `5d`, `26h`, `1h30m`, `30s`. Empty: none.
 pub fn span(field: &'static str, text: &str) -> Result<Option<i64>, RequestError> {
     let text = text.trim();
     if text.is_empty() {
@@ -101,7 +100,7 @@ pub fn span(field: &'static str, text: &str) -> Result<Option<i64>, RequestError
     Ok(Some(span))
 }
 
-/// A span as [`span`] reads it; empty for 0.
+/// Formats a duration so that [`span`] parses it; empty for 0.
 pub(crate) fn span_text(milliseconds: i64) -> String {
     match u64::try_from(milliseconds) {
         Err(_) | Ok(0) => String::new(),
@@ -110,12 +109,11 @@ pub(crate) fn span_text(milliseconds: i64) -> String {
     }
 }
 
-/// A time as it travels; empty: none.
+/// Formats a time for the wire; empty: none.
 pub fn time_text(time: Option<Time>) -> String {
     time.map(|time| time.to_string()).unwrap_or_default()
 }
 
-/// A line of text with a bound.
 pub fn line(field: &str, text: String, bytes_max: usize) -> Result<String, RequestError> {
     if text.len() > bytes_max || text.chars().any(char::is_control) {
         let rule = format!("must have at most {bytes_max} bytes and no control characters");
@@ -124,7 +122,7 @@ pub fn line(field: &str, text: String, bytes_max: usize) -> Result<String, Reque
     Ok(text)
 }
 
-/// The time zone with that name, or `home` if there is no name, by its IANA name.
+/// The IANA name of the time zone `name`, or of `home` if `name` is empty.
 pub fn zone(field: &str, name: &str, home: &str) -> Result<String, RequestError> {
     let name = Some(name.trim()).filter(|name| !name.is_empty());
     let zone = tresor_vocabulary::zone::find(name.unwrap_or(home));
@@ -132,7 +130,7 @@ pub fn zone(field: &str, name: &str, home: &str) -> Result<String, RequestError>
     Ok(zone.iana_name().unwrap_or("UTC").to_owned())
 }
 
-/// A format of an image; empty: by the extension.
+/// Checks an image format; empty: by the extension.
 pub fn format(field: &str, text: &str) -> Result<String, RequestError> {
     if text.is_empty() || FORMATS.contains(&text) {
         return Ok(text.to_owned());
@@ -143,7 +141,7 @@ pub fn format(field: &str, text: &str) -> Result<String, RequestError> {
     ))
 }
 
-/// An absolute path on some host. It means nothing relative to whatever folder a worker was started in.
+/// Requires an absolute path, because a relative one would depend on the worker's working directory.
 pub fn path(field: &str, text: &str) -> Result<String, RequestError> {
     if !text.starts_with('/') || text.len() > PATH_MAX || text.contains('\0') {
         let rule = format!("must be a path from the root of at most {PATH_MAX} bytes");
@@ -152,7 +150,7 @@ pub fn path(field: &str, text: &str) -> Result<String, RequestError> {
     Ok(text.to_owned())
 }
 
-/// Where a disk is read: an absolute path, or the URL of an export such as `nbd://host/export`.
+/// Checks a disk's source: an absolute path, or the URL of an export such as `nbd://host/export`.
 pub(crate) fn disk_path(field: &str, text: &str) -> Result<String, RequestError> {
     let is_url = text.starts_with("nbd://") || text.starts_with("nbd+unix://");
     match is_url && text.len() <= PATH_MAX && !text.chars().any(char::is_control) {
@@ -169,7 +167,7 @@ const SCHEMES: [&str; 5] = ["file", "s3", "az", "gs", "memory"];
 /// Longest URL of a store, bytes.
 const URL_MAX: usize = 2048;
 
-/// The URL of a store without what has no meaning: `s3://bucket/prefix`. Two texts of one place become one. Credentials in it would lie in the log.
+/// Normalises a store URL to `s3://bucket/prefix`, so that one location has one spelling. Refuses credentials, which would end up in the log.
 pub fn store_url(field: &str, text: &str) -> Result<String, RequestError> {
     let wrong = |rule: &str| RequestError::invalid(field, rule);
     if text.len() > URL_MAX || text.chars().any(|c| c.is_control() || c.is_whitespace()) {
@@ -205,7 +203,6 @@ pub fn store_url(field: &str, text: &str) -> Result<String, RequestError> {
     }
 }
 
-/// One of a few words.
 pub fn one_of(field: &str, text: &str, words: &[&str]) -> Result<String, RequestError> {
     match words.contains(&text) {
         true => Ok(text.to_owned()),

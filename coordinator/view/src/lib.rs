@@ -1,9 +1,9 @@
-//! What people and programs see of the state, and what their words mean.
+//! Presents the state to users and programs, and resolves their input.
 //!
-//! Everything here is pure: it takes the [state] or its rows, what the leader knows about workers, and the time. So all ways
-//! to the cluster give the same answers: the services in `rpc`, notifications, and commands. This crate knows none of them.
+//! Everything here is pure: it takes the [state] or its rows, the leader's knowledge of workers, and the time. So all interfaces
+//! give the same answers: the services in `rpc`, notifications, and commands. This crate knows none of them.
 //!
-//! - `status`: is everything protected, what runs, and which problems need a person;
+//! - `status`: is everything protected, what runs, and which problems need an operator;
 //! - `explain`: why a job, an item or a point is in its state;
 //! - `compliance`: the state of each item;
 //! - `verdict`: one verdict on each store, from all that jobs and checks report;
@@ -11,7 +11,7 @@
 //! - `sweep`: garbage collection, as a message;
 //! - `machine`: VMs, and rules that protect them, as messages;
 //! - `policy`, `limits`: policies and limits as messages;
-//! - [`fields`], `resolve`: what people's words mean in the state;
+//! - [`fields`], `resolve`: parsing of user input, and lookup of names;
 //! - `error`: errors in a request;
 //! - [`catalogue`]: the part of the state that a vault stores beside its data.
 #![allow(missing_docs, reason = "inner crate")]

@@ -1,4 +1,4 @@
-//! Converts limits from and to messages, checks them, and adds the values that count now.
+//! Converts limits from and to messages, checks them, and adds the values now in effect.
 
 use tresor_proto::v1;
 
@@ -11,10 +11,10 @@ use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::limits::{LimitRates, LimitRule, LimitSubject};
 
-/// Longest text of windows that is read, bytes.
+/// Longest accepted text of time windows, bytes.
 const WINDOWS_TEXT_MAX: usize = 2048;
 
-/// A limit with its rules and the values that count now. None if there is no such limit.
+/// A limit with its rules and the values now in effect. None if there is no such limit.
 pub fn row(state: &State, plans: &LimitPlans, subject: &LimitSubject, now: Time) -> Option<v1::LimitRow> {
     let limit = state.limits().get(subject)?;
     let rates = plans.rates(subject, now.timestamp());
@@ -47,7 +47,7 @@ fn rule_message(rule: &LimitRule) -> v1::LimitRule {
     }
 }
 
-/// What a limit is of: exactly one thing.
+/// Resolves a limit's subject. The message must name exactly one.
 pub fn subject(state: &State, message: Option<&v1::LimitSubject>) -> Result<LimitSubject, RequestError> {
     let rule = "must name one store, worker, host or job";
     let Some(message) = message else {
@@ -67,7 +67,7 @@ pub fn subject(state: &State, message: Option<&v1::LimitSubject>) -> Result<Limi
     }
 }
 
-/// The URL of a store: as it is given, or of the vault of that name.
+/// Accepts a store's URL, or a vault's name for its main store.
 fn store_url(state: &State, store: &str) -> Result<String, RequestError> {
     let url = match store.contains("://") {
         true => store.to_owned(),
@@ -80,7 +80,7 @@ fn store_url(state: &State, store: &str) -> Result<String, RequestError> {
     Ok(url.trim_end_matches('/').to_owned())
 }
 
-/// Windows in the form in which they are shown.
+/// Parses and normalises time windows.
 pub fn read_windows(texts: &[String]) -> Result<Vec<String>, RequestError> {
     if texts.join("; ").len() > WINDOWS_TEXT_MAX {
         let rule = format!("must have at most {WINDOWS_TEXT_MAX} bytes");
@@ -89,7 +89,7 @@ pub fn read_windows(texts: &[String]) -> Result<Vec<String>, RequestError> {
     windows("rule.windows", texts)
 }
 
-/// What a message says, checked. An empty zone is `home`.
+/// Parses and checks a rule. An empty zone means `home`.
 pub fn read_rule(message: Option<&v1::LimitRule>, home: &str) -> Result<LimitRule, RequestError> {
     let message = message.ok_or_else(|| RequestError::invalid("rule", "is missing"))?;
     let (windows, zone) = match message.windows.as_slice() {

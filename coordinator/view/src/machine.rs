@@ -1,4 +1,4 @@
-//! Machines and rules as messages.
+//! Converts VMs and protection rules from and to messages.
 
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
@@ -14,10 +14,10 @@ use crate::state::command::{Hold, Hook, MachineAt, MachineSpec, MachineTarget, R
 use crate::state::machines::READ_ALL_EVERY;
 use crate::state::rules::Rule;
 
-/// How long a hook may take where nobody says otherwise, milliseconds.
+/// Default timeout of a hook, milliseconds.
 const HOOK_MS: i64 = 30_000;
 
-/// The moment that points share, as people see it; empty: none.
+/// Formats the id that the points of one group backup share; empty: none.
 pub(crate) fn group_text(moment: u64) -> String {
     match moment {
         0 => String::new(),
@@ -25,7 +25,6 @@ pub(crate) fn group_text(moment: u64) -> String {
     }
 }
 
-/// How a machine is backed up, as a message.
 pub(crate) fn spec_message(spec: &MachineSpec) -> v1::MachineSpec {
     let hook = spec.hook.as_ref();
     let (uuid, qmp) = match &spec.at {
@@ -46,7 +45,7 @@ pub(crate) fn spec_message(spec: &MachineSpec) -> v1::MachineSpec {
     }
 }
 
-/// What a message asks a machine to be; lengths and numbers are checked by the state.
+/// Parses a VM's backup settings. The state checks lengths and numbers.
 pub fn spec(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Result<MachineSpec, RequestError> {
     let hold = match message.freeze.as_str() {
         "" => Hold::Freeze,
@@ -108,7 +107,6 @@ fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Resul
     }
 }
 
-/// A machine that is to be made of a point.
 pub fn target(message: v1::MachineTarget) -> MachineTarget {
     MachineTarget {
         name: message.name,
@@ -118,7 +116,6 @@ pub fn target(message: v1::MachineTarget) -> MachineTarget {
     }
 }
 
-/// A rule as a message.
 pub fn rule_message(state: &State, name: &str, rule: &Rule) -> v1::Rule {
     let policy = state.policies().get(&rule.spec.policy);
     v1::Rule {
@@ -131,7 +128,7 @@ pub fn rule_message(state: &State, name: &str, rule: &Rule) -> v1::Rule {
     }
 }
 
-/// What a message asks a rule to say, for items in `vault`.
+/// Parses a rule that creates items in `vault`.
 pub fn rule_spec(state: &State, message: &v1::Rule, vault: VaultId) -> Result<RuleSpec, RequestError> {
     Ok(RuleSpec {
         pattern: message.pattern.clone(),
@@ -142,7 +139,7 @@ pub fn rule_spec(state: &State, message: &v1::Rule, vault: VaultId) -> Result<Ru
     })
 }
 
-/// The worker that has an item's machine now; empty: it is none, or no worker sees it.
+/// The worker that sees an item's VM now; empty if the item is no VM, or no worker sees it.
 pub fn machine_at(state: &State, presence: &Presence, item: ItemId) -> String {
     let machine = state.machines().get(&item).and_then(|row| row.spec.at.id());
     let place = machine.and_then(|machine| presence.machines().place(machine));
@@ -151,7 +148,7 @@ pub fn machine_at(state: &State, presence: &Presence, item: ItemId) -> String {
         .unwrap_or_default()
 }
 
-/// The machines that workers see, and protected ones that no worker sees, by name.
+/// The VMs that workers see, and protected VMs that none sees, sorted by name.
 pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Machine> {
     let rules = state.rules_in_order();
     let seen = presence.machines().all().map(|(machine, at, seen)| {
@@ -173,7 +170,7 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
         }
     });
     let mut machines: Vec<v1::Machine> = seen.collect();
-    // In a home without a worker nobody has looked.
+    // In standalone mode without a worker, no VM inventory exists.
     let is_told = presence.knows_machines(now_ms) && !(presence.is_of_home() && presence.machines().is_empty());
     let gone = state.machines().iter().filter_map(|(item, row)| {
         let machine = row
@@ -181,7 +178,7 @@ pub fn machines(state: &State, presence: &Presence, now_ms: u64) -> Vec<v1::Mach
             .at
             .id()
             .filter(|machine| presence.machines().place(*machine).is_none())?;
-        // Once, where several vaults have it.
+        // List a VM only once, even if several vaults have it.
         let is_protected = state.protected_machine(machine) == Some(*item);
         (is_told && is_protected).then(|| message(state, machine, None, "gone", Some(*item)))
     });

@@ -17,18 +17,17 @@ use crate::state::State;
 use crate::state::command::{PolicySpec, Together};
 use crate::state::entry::Time;
 
-/// The name of the policy that is built in: asked for by name alone, its texts need not be written.
+/// The built-in policy's name. A request needs only this name to get its settings.
 pub const BUILT_IN: &str = "daily";
-/// Longest text of a schedule, a window or a retention that is read, bytes: far beyond what any of them needs.
+/// Longest accepted schedule, window or retention, bytes. Real ones are far shorter.
 const TEXT_MAX: usize = 1024;
-/// Runs that a preview shows if the caller does not say.
 const RUNS_DEFAULT: usize = 5;
 /// Most runs that a preview shows: a screen of them, or a day of half-hourly ones.
 const RUNS_MAX: usize = 100;
-/// Most windows that are read. The schedule's own bound is lower, and says so.
+/// Most windows that are parsed. The schedule's own bound is lower, and has its own error.
 const WINDOWS_READ_MAX: usize = 100;
 
-/// The built-in policy: every night, kept for a year, by the clock of `zone`.
+/// The built-in policy: nightly in `zone`, with a year of retention.
 pub fn built_in(zone: &str) -> PolicySpec {
     const HOUR: i64 = 3600 * 1000;
     PolicySpec {
@@ -44,9 +43,9 @@ pub fn built_in(zone: &str) -> PolicySpec {
     }
 }
 
-/// What a message says, checked but for the name, its texts in the form in which they are shown. An empty zone is `home`.
+/// Parses a policy, normalises its texts, and checks everything but the name. An empty zone means `home`.
 ///
-/// A message that says nothing but the name of the built-in policy, and perhaps a zone, means that policy.
+/// A message with only the built-in policy's name, and perhaps a zone, means that policy.
 pub fn read(message: Option<&v1::PolicySpec>, home: &str) -> Result<PolicySpec, RequestError> {
     let message = message.ok_or_else(|| RequestError::invalid("spec", "is missing"))?;
     let zone = zone("spec.zone", &message.zone, home)?;
@@ -79,12 +78,12 @@ pub fn read(message: Option<&v1::PolicySpec>, home: &str) -> Result<PolicySpec, 
             return Err(RequestError::invalid("spec.jitter", rule));
         }
     }
-    // The whole policy, as the scheduler will read it.
+    // Check the whole policy as the scheduler will read it.
     Plan::of(&spec, Time(0)).map_err(|e| wrong(&e))?;
     Ok(spec)
 }
 
-/// Whether a message asks that the machines of a policy belong together, and how they are held for it. None: it says nothing about that.
+/// Parses whether a policy's VMs form a consistency group, and how they are quiesced. The outer `None` means "not specified".
 pub fn together(message: Option<&v1::PolicySpec>) -> Result<Option<Option<Together>>, RequestError> {
     match message.map_or("", |message| message.together.as_str()) {
         "" => Ok(None),
@@ -126,8 +125,8 @@ fn check_lengths(message: &v1::PolicySpec) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Leaves the schedule of a policy as it is kept, where a request has its very text: a cron line that is kept may mean something else than the same one that
-/// is written now ([`Schedule::written`]), and whoever changes the retention does not ask for another schedule.
+/// Keeps the saved schedule if the request repeats its text. A saved cron line may mean something else than the same line entered now
+/// ([`Schedule::written`]), and a change of the retention must not change the schedule.
 pub fn keep_schedule(spec: &mut PolicySpec, asked: Option<&v1::PolicySpec>, kept: &PolicySpec) {
     let asked = asked.and_then(|asked| asked.schedule.parse::<Schedule>().ok());
     if asked.is_some_and(|asked| asked.to_string() == kept.schedule) {
@@ -135,7 +134,7 @@ pub fn keep_schedule(spec: &mut PolicySpec, asked: Option<&v1::PolicySpec>, kept
     }
 }
 
-/// A text in the form in which what it means is shown; empty stays empty.
+/// Normalises a text by parsing and printing it. An empty text stays empty.
 fn one_form<T, E>(field: &str, text: &str, read: fn(&str) -> Result<T, E>) -> Result<String, RequestError>
 where
     T: std::fmt::Display,
@@ -150,7 +149,7 @@ where
     }
 }
 
-/// Windows in the form in which they are shown.
+/// Parses and normalises time windows.
 pub fn windows(field: &str, texts: &[String]) -> Result<Vec<String>, RequestError> {
     if texts.is_empty() {
         return Ok(Vec::new());
@@ -172,12 +171,12 @@ pub(crate) fn spec_message(spec: &PolicySpec) -> v1::PolicySpec {
         retention: spec.retention.clone(),
         priority: spec.priority,
         late_after: span_text(spec.late_after),
-        // The policy's row does not say it.
+        // The policy's row does not have this setting.
         together: String::new(),
     }
 }
 
-/// In plain words, a sentence each.
+/// Describes a policy in plain sentences.
 pub fn words(spec: &PolicySpec) -> Vec<String> {
     let mut words = Vec::new();
     words.push(match calendar(spec) {
@@ -211,7 +210,7 @@ pub fn words(spec: &PolicySpec) -> Vec<String> {
     words
 }
 
-/// What retention looks at: the visible points of an item, the newest first.
+/// The input of retention: an item's visible points, the newest first.
 pub fn retained(state: &State, item: ItemId) -> impl Iterator<Item = PointView<PointId>> + '_ {
     state.points_of(item).filter_map(|id| {
         let point = state.points().get(&id).filter(|point| point.hidden.is_none())?;
@@ -225,12 +224,12 @@ pub fn retained(state: &State, item: ItemId) -> impl Iterator<Item = PointView<P
     })
 }
 
-/// A span in words: `26 hours`.
+/// A duration in words: `26 hours`.
 pub(crate) fn span_in_words(milliseconds: i64) -> String {
     const DAY: u64 = 24 * 3600;
     let seconds = u64::try_from(milliseconds / 1000).unwrap_or(0);
     if seconds >= 2 * DAY {
-        // Beyond two days, hours say nothing to anybody.
+        // Beyond two days, hours are noise.
         let days = seconds / DAY;
         return format!("{days} days");
     }
@@ -242,7 +241,7 @@ pub(crate) fn span_in_words(milliseconds: i64) -> String {
     span_words(Duration::from_secs(coarse))
 }
 
-/// What a policy would do from `now` on: its next `runs`, and what it makes of these points. Without a number it shows a few runs.
+/// Previews a policy from `now` on: its next `runs`, and which of these points it keeps. With `runs` 0 it shows a few.
 pub fn preview(
     spec: &PolicySpec,
     anchor: Time,

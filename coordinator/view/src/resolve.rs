@@ -1,8 +1,8 @@
-//! Finds what a person's text means. Pure.
+//! Resolves names and ids that a user typed. Pure.
 //!
 //! A text for a point may be, in this order: an item's name (its newest point), a point's id, an item's id, `ITEM@TIME` (the
-//! newest point up to that time), or at least four first digits of one point's id. Names come first, so an item called `beef`
-//! can always be restored. Only its id names a removed point. A command that reads a vault by itself has the same rules.
+//! newest point up to that time), or a unique id prefix of at least four digits. Names come first, so an item called `beef`
+//! can always be restored. Only its id names a removed point. A command that reads a vault directly has the same rules.
 
 use jiff::tz::TimeZone;
 use tresor_vocabulary::ids::{ItemId, JobId, MemberId, PointId, PolicyId, TokenId, VaultId, WorkerId};
@@ -15,11 +15,11 @@ use crate::state::entry::Time;
 use crate::state::rows::{Item, Vault};
 use crate::state::stores::FIRST_STORE;
 
-/// Fewest digits of an id that are taken for one.
+/// Shortest id prefix, digits.
 const PREFIX_MIN: usize = 4;
-/// Answers that an ambiguity names.
+/// Most candidates that an ambiguity error lists.
 const NAMED_MAX: usize = 8;
-/// Points that are counted for it; beyond, it says that there are more.
+/// Most points that an ambiguity error counts. Beyond that, it says "many more".
 const COUNTED_MAX: usize = 1000;
 
 /// The vault of that name or id.
@@ -32,7 +32,7 @@ pub fn vault(state: &State, name: &str) -> Result<VaultId, RequestError> {
 pub fn store(state: &State, vault: VaultId, name: &str) -> Result<u16, RequestError> {
     let url = name.trim_end_matches('/');
     let Some(row) = state.stores().get(&vault) else {
-        // Its only store gets a row together with the second one.
+        // A vault's only store has no row until a second store is added.
         let is_it = |row: &Vault| row.spec.url == url || FIRST_STORE.to_string() == name;
         let only = state.vaults().get(&vault).filter(|row| is_it(row));
         return found(only.map(|_| FIRST_STORE), "store", name);
@@ -67,19 +67,18 @@ pub fn member(state: &State, name: &str) -> Result<MemberId, RequestError> {
     found(named.or_else(by_number), "coordinator", name).map(|(id, _)| *id)
 }
 
-/// The token of that id, ended or not.
+/// The token of that id, even if it is no longer valid.
 pub fn token(state: &State, id: &str) -> Result<TokenId, RequestError> {
     let token = id.parse().ok().filter(|id| state.tokens().contains(id));
     found(token, "token", id)
 }
 
-/// The job of that number.
 pub fn job(state: &State, number: u64) -> Result<JobId, RequestError> {
     let id = Some(JobId(number)).filter(|id| state.jobs().contains(id));
     found(id, "job", number)
 }
 
-/// The item of that name or id, in that vault if one is named: `vault` is a vault's name, or empty.
+/// The item of that name or id. A non-empty `vault_name` restricts the search to that vault.
 pub fn item(state: &State, name: &str, vault_name: &str) -> Result<ItemId, RequestError> {
     let of = named(vault_name, |name| vault(state, name))?;
     item_in(state, name, of, |_| true)?.ok_or_else(|| missing_item(state, name, of))
@@ -101,7 +100,7 @@ pub fn protected_item(state: &State, name: &str, vault_name: &str) -> Result<Ite
     })
 }
 
-/// What a name means that may be empty: then nothing.
+/// Resolves an optional name; empty gives `None`.
 pub fn named<T>(name: &str, find: impl FnOnce(&str) -> Result<T, RequestError>) -> Result<Option<T>, RequestError> {
     Some(name).filter(|name| !name.is_empty()).map(find).transpose()
 }
@@ -114,7 +113,7 @@ fn missing_item(state: &State, name: &str, of: Option<VaultId>) -> RequestError 
     }
 }
 
-/// The one item of that name or id that passes.
+/// The one item of that name or id for which `passes` is true.
 fn item_in(
     state: &State,
     name: &str,
@@ -145,11 +144,11 @@ fn item_in(
     }
 }
 
-/// The point that is meant. Times without a zone are those of `zone`.
+/// Resolves a point. Times without a zone are in `zone`.
 pub fn point(state: &State, text: &str, zone: &TimeZone) -> Result<PointId, RequestError> {
     let missing = || RequestError::missing("point", text);
     let visible = |item: &ItemId| state.newest_point(*item).is_some();
-    // If all points of an item were removed, its name means none of them. Then the text may be the beginning of an id.
+    // If all points of an item were removed, its name matches none of them. The text may then be an id prefix.
     let item_of = |name: &str| match item_in(state, name, None, |_| true) {
         Err(RequestError::Ambiguous { .. }) => {
             let left: Vec<ItemId> = state.items_named(name).filter(visible).collect();
@@ -204,7 +203,7 @@ pub fn point(state: &State, text: &str, zone: &TimeZone) -> Result<PointId, Requ
     }
 }
 
-/// The newest visible point of an item that is not newer than that.
+/// An item's newest visible point at or before `latest`.
 fn newest_up_to(state: &State, item: ItemId, latest: Time) -> Option<PointId> {
     let visible = |id: &PointId| state.points().get(id).is_some_and(|point| point.hidden.is_none());
     state.points_up_to(item, latest, PointId([255; 16])).find(visible)

@@ -1,4 +1,4 @@
-//! The status: is everything protected, what runs, and which problems need a person?
+//! The status: is everything protected, what runs, and which problems need an operator?
 
 mod attention;
 mod causes;
@@ -24,9 +24,9 @@ use crate::state::rows::Item;
 
 pub use census::{Census, Order, Search, Wanted, has_labels, has_word};
 
-/// Items that each list of a report names, jobs, workers: so a report stays below two megabytes. The counts are of all.
+/// Limit of items, jobs or workers in each list, so that a report stays below two megabytes. The counts include all.
 pub(crate) const NAMED_MAX: usize = 1000;
-/// The report tells of clocks that differ by more from the leader's, milliseconds.
+/// The report warns of a greater clock skew from the leader, milliseconds.
 pub const CLOCK_MS: i64 = 60 * 1000;
 
 #[derive(Debug, Clone, Copy)]
@@ -35,7 +35,7 @@ pub struct Seen<'s> {
     pub plans: &'s Plans,
     pub presence: &'s Presence,
     pub now: Time,
-    /// The clock that [`Presence`] counts in.
+    /// The current time on the clock of [`Presence`].
     pub now_ms: u64,
     /// Coordinators, as the leader knows them.
     pub coordinators: &'s [v1::Coordinator],
@@ -49,13 +49,13 @@ struct Items {
     never: Notes,
     late: Notes,
     failing: Notes,
-    /// Whose newest point damage harms.
+    /// Items whose newest point is damaged.
     harmed: Notes,
-    /// Whose disks are on a host that is no worker.
+    /// Items whose disks are on a host without a worker.
     unreachable: Notes,
 }
 
-/// Items of a kind: all counted, some named.
+/// Counts all items of a category, and names the first `NAMED_MAX`.
 #[derive(Debug, Default)]
 struct Notes {
     count: u64,
@@ -72,7 +72,7 @@ impl Notes {
 }
 
 impl Census {
-    /// The report. Brief, it has no items, jobs, workers, coordinators and vaults.
+    /// Builds the report. A brief one lists no items, jobs, workers, coordinators or vaults.
     pub fn report(&self, seen: Seen<'_>, is_brief: bool) -> v1::StatusReport {
         let state = seen.state;
         let report = v1::StatusReport {
@@ -143,7 +143,7 @@ fn running(seen: Seen<'_>) -> Vec<v1::Job> {
 }
 
 impl Items {
-    /// `hosts` are those where workers run.
+    /// `hosts` are the hosts that have a worker.
     fn note(
         &mut self,
         seen: Seen<'_>,
@@ -239,7 +239,6 @@ pub(super) fn failing_because(item: &Item) -> String {
     )
 }
 
-/// The whole report of one moment.
 #[cfg(any(test, feature = "testing"))]
 pub fn report(seen: Seen<'_>) -> v1::StatusReport {
     Census::of(seen, &jiff::tz::TimeZone::UTC, None).report(seen, false)

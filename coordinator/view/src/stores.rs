@@ -1,4 +1,4 @@
-//! The stores of a vault that has several, as messages. Pure.
+//! The stores of a replicated vault, as messages. Pure.
 
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
@@ -13,7 +13,6 @@ use crate::state::entry::Time;
 use crate::state::rows::JobState;
 use crate::state::stores::{Standing, Store};
 
-/// How a store stands, in a word.
 pub fn state_text(state: &State, vault: VaultId, number: u16) -> &'static str {
     let store = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
     match (store.map(|store| &store.standing), fault_of(state, vault, number)) {
@@ -27,7 +26,7 @@ pub fn state_text(state: &State, vault: VaultId, number: u16) -> &'static str {
     }
 }
 
-/// Why the cluster cannot use a store, and since when: by its claims, or by the copy jobs that fail there.
+/// Why the cluster cannot use a store, and since when, according to its claims or its failing copy jobs.
 pub(crate) fn fault_of(state: &State, vault: VaultId, number: u16) -> Option<(Fault, Time, &str)> {
     let seen = state.condition(vault, number).and_then(|known| known.fault.as_ref());
     let seen = seen.map(|(fault, since, why)| (*fault, *since, why.as_str()));
@@ -36,7 +35,7 @@ pub(crate) fn fault_of(state: &State, vault: VaultId, number: u16) -> Option<(Fa
         let failing = store.failing.as_ref();
         let why = failing.map_or("copy jobs do not reach it", |failing| &failing.newest.failure.message);
         let since = failing.map(|failing| failing.since).or(store.away)?;
-        // A store that never had a copy endangers none.
+        // A store that never had a copy puts no data at risk.
         let is_away = store.heard.is_some() && (store.away.is_some() || is_unanswered(state, store));
         match is_taken_over(store) {
             true => Some((Fault::TakenOver, since, why)),
@@ -46,13 +45,13 @@ pub(crate) fn fault_of(state: &State, vault: VaultId, number: u16) -> Option<(Fa
     seen.or(copied)
 }
 
-/// Whether whoever copies there found a claim above ours.
+/// Whether a copy job found a higher claim than ours in the store.
 pub(crate) fn is_taken_over(store: &Store) -> bool {
     let newest = store.failing.as_ref().map(|failing| failing.newest.failure.kind);
     newest == Some(failure::Kind::Fenced)
 }
 
-/// Why a store stays, although another one has everything and is to take its place.
+/// Why a store is not removed, although its replacement has caught up.
 fn stays_because(state: &State, vault: VaultId, number: u16) -> Option<String> {
     let mut stores = state.stores().get(&vault)?.stores.iter();
     let takes_over = |(new, store): (&u16, &Store)| {
@@ -83,7 +82,6 @@ pub fn whole_in(state: &State, vault: VaultId, point: PointId) -> Vec<u32> {
     whole.map(|number| (*number).into()).collect()
 }
 
-/// One of them; none if the vault has no such store.
 pub fn message(state: &State, vault: VaultId, number: u16) -> Option<v1::Store> {
     let store = state.stores().get(&vault)?.stores.get(&number)?;
     let (behind, left_out) = (state.behind(vault, number), state.left_out_of(vault, number));
@@ -129,7 +127,7 @@ pub fn message(state: &State, vault: VaultId, number: u16) -> Option<v1::Store> 
     })
 }
 
-/// All of them; none if the vault has one store.
+/// Empty if the vault has only one store.
 pub fn messages(state: &State, vault: VaultId) -> Vec<v1::Store> {
     let row = state.stores().get(&vault).filter(|row| !row.is_alone());
     let numbers = row.into_iter().flat_map(|row| row.stores.keys());

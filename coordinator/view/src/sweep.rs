@@ -1,4 +1,4 @@
-//! How the space of a vault is freed, as a message. Pure.
+//! A vault's garbage collection status, as a message. Pure.
 
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, SessionId, VaultId};
@@ -11,10 +11,10 @@ use crate::state::command::{ListSaid, Struck, SweepPart};
 use crate::state::entry::Time;
 use crate::state::sweeps::Sweep;
 
-/// Removed points that are named because only a hold keeps their data.
+/// Most removed points that are listed because only a legal hold keeps their data.
 const HELD_POINTS_MAX: usize = 20;
 
-/// None before the first cycle.
+/// None before the first run.
 pub fn message(state: &State, id: VaultId) -> Option<v1::Sweep> {
     let row = state.sweeps().get(&id)?;
     let cycle = row.cycle.as_ref();
@@ -65,12 +65,12 @@ fn step(row: &Sweep) -> &'static str {
     match row.cycle.as_ref() {
         None => "",
         Some(cycle) if cycle.listed.is_some() => "count",
-        // One whose marks missed something begins anew in a moment.
+        // A run whose marks are incomplete is about to restart.
         Some(cycle) => cycle.first_due().unwrap_or(SweepPart::Names).word(),
     }
 }
 
-/// What the store gains when struck packs of so many bytes go. All of them together free no more than what no point needs, because the rest is moved.
+/// The space that deleting `bytes` of condemned packs frees. All of them together free at most the dead bytes, because live data is moved.
 fn net(bytes: u64, said: &ListSaid) -> u64 {
     let all: u128 = said.struck.iter().map(|struck| u128::from(struck.bytes)).sum();
     let gain = all.min(said.stored.saturating_sub(said.needed).into());
@@ -78,7 +78,7 @@ fn net(bytes: u64, said: &ListSaid) -> u64 {
 }
 
 fn wait(row: &Sweep, oldest: Option<(SessionId, JobId)>, struck: &Struck, said: &ListSaid) -> v1::SweepWait {
-    // Its session began before the strike, so it may still come to need these packs.
+    // This job's session began before the condemnation, so it may still refer to these packs.
     let holder = oldest.filter(|(session, _)| *session < SessionId(struck.at));
     let strike = row.strikes.iter().find(|(entry, _)| *entry == struck.at);
     v1::SweepWait {

@@ -1,7 +1,7 @@
 //! The one answer to "is it safe?". The console, `status`, reports, metrics and notifications all show what [`verdict`] says. Pure.
 //!
-//! Damage comes first. Then come items without a current point, and stores in danger. Warnings about the cluster itself, such as a silent worker, change the
-//! verdict only when an item becomes late.
+//! Damage comes first. Then come items without a current point, and stores at risk. Warnings about the cluster itself, such as an offline
+//! worker, change the verdict only when an item becomes late.
 
 use tresor_proto::v1;
 use tresor_vocabulary::human;
@@ -18,12 +18,12 @@ pub const SAFE: &str = "safe";
 pub const NOT_SAFE: &str = "not safe";
 pub const DAMAGED: &str = "damaged";
 
-/// Why the points in a store are in danger.
+/// Why the points in a store are at risk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Danger<'s> {
     pub store: u16,
     pub url: &'s str,
-    /// None: nobody knows.
+    /// None: unknown.
     pub since: Option<Time>,
     /// The rest of a sentence that begins with the store.
     pub what: String,
@@ -75,7 +75,7 @@ pub fn dangers(state: &State, id: VaultId) -> Vec<Danger<'_>> {
     state.stores_of(id).into_iter().filter_map(danger).collect()
 }
 
-/// Whether stored data of a vault are known to be lost.
+/// Whether the vault has known data loss.
 pub(crate) fn is_damaged(state: &State, id: VaultId) -> bool {
     state.points_in(id).harmed > 0 || state.found_wrong(id).is_some()
 }
@@ -131,12 +131,11 @@ pub fn verdict(state: &State, vaults: impl Iterator<Item = VaultId>, items: &v1:
     }
 }
 
-/// The verdict on the whole cluster.
 pub fn of_cluster(state: &State, items: &v1::ItemCounts) -> v1::Verdict {
     verdict(state, state.vaults().iter().map(|(id, _)| *id), items)
 }
 
-/// The verdict on the data in one vault, whatever its items lack.
+/// The verdict on the data in one vault. It ignores the states of the vault's items.
 pub fn of_vault(state: &State, id: VaultId) -> v1::Verdict {
     let mut verdict = verdict(state, std::iter::once(id), &v1::ItemCounts::default());
     if verdict.state == SAFE {

@@ -1,7 +1,7 @@
-//! Repeats calls to a coordinator: how long to wait, and what is known at the end.
+//! Retries calls to a coordinator, with backoff.
 //!
-//! A call that only reads is repeated a limited number of times. The report of an attempt is repeated until the
-//! coordinator answers, or until nobody waits for it. It stays the same change, however often it arrives.
+//! A read-only call has a limited number of tries. An attempt's report is retried until the coordinator answers or the caller gives up.
+//! The report is idempotent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +11,13 @@ use tresor_vocabulary::pauses::{Backoff, Pauses};
 
 use super::port::{CallError, Coordinator, LeaseId};
 
-/// How long to wait before a coordinator is asked again. The first wait is that of an election. A cluster that comes back hears of every worker within
-/// half a minute.
+/// Backoff between tries. The first pause covers an election. A cluster that comes back hears from every worker within half a minute.
 pub const PAUSES: Pauses = Pauses {
     first: Duration::from_millis(500),
     longest: Duration::from_secs(30),
 };
 
-/// How often the log of an attempt is sent, and the longest wait between two tries: while a leader is elected.
+/// Tries to send an attempt's log, and the longest pause between them. They cover a leader election.
 const LOG_TRIES: u32 = 3;
 const LOG_PAUSE: Duration = Duration::from_secs(2);
 
@@ -29,12 +28,12 @@ pub struct Patience {
 }
 
 impl Patience {
-    /// For what a job asks while it works: some three minutes, longer than a coordinator takes to restart.
+    /// For the calls of a running job: about three minutes, longer than a coordinator takes to restart.
     pub const WORKING: Self = Self {
         tries: 10,
         pauses: PAUSES,
     };
-    /// For what must be heard.
+    /// For reports that must arrive.
     pub const ENDLESS: Self = Self {
         tries: u32::MAX,
         pauses: PAUSES,
@@ -44,11 +43,11 @@ impl Patience {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Answer<T> {
     pub result: Result<T, CallError>,
-    /// An earlier try was not answered: it may have been heard all the same.
+    /// An earlier try got no answer, but the coordinator may have applied it.
     pub was_unclear: bool,
 }
 
-/// Sends what was logged of an attempt, if a coordinator takes it soon.
+/// Sends an attempt's log, best effort.
 pub async fn send_log(coordinator: Arc<dyn Coordinator>, id: LeaseId, log: Vec<u8>) {
     let mut backoff = Backoff::new(PAUSES);
     for _ in 0..LOG_TRIES {
@@ -65,7 +64,7 @@ pub async fn send_log(coordinator: Arc<dyn Coordinator>, id: LeaseId, log: Vec<u
     tracing::debug!(lease = %id, "could not report the log of an attempt");
 }
 
-/// Asks until there is an answer, the tries are used up, or `give_up`.
+/// Retries until an answer arrives, the tries are used up, or `give_up` is cancelled.
 pub async fn repeat<T, F>(
     what: &'static str,
     patience: Patience,
@@ -100,7 +99,7 @@ where
                 unclear = Some(why);
                 tokio::select! {
                     () = tokio::time::sleep(wait) => {}
-                    // The next try ends at once, and says why.
+                    // The next try then returns at once, with the reason.
                     () = give_up.cancelled() => {}
                 }
             }

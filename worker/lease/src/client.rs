@@ -30,39 +30,38 @@ use crate::blocking::lock;
 use crate::control::POINTS_MAX;
 use crate::limits::ShareSaid;
 
-/// How long a call may take that waits for an entry of the log: a leader that was just elected needs some seconds.
+/// Deadline of a call that waits for a log entry. A newly elected leader needs some seconds.
 const CALL: Duration = Duration::from_secs(20);
-/// How long a beat may take: the next one is sent soon after.
+/// Deadline of a heartbeat. The next one follows soon.
 const BEAT: Duration = Duration::from_secs(8);
-/// How long the report of a log or of a look may take: nobody needs them for anything else.
+/// Deadline for reporting an attempt's log or a host probe. Nothing depends on either.
 const LOG: Duration = Duration::from_secs(5);
-/// How long a call may take that waits for other workers: the coordinator answers sooner, also where they are not as far.
+/// Deadline of a call that waits for other workers. The coordinator answers sooner, even if they are not ready.
 const GATHER: Duration = Duration::from_secs(40);
-/// How much longer than asked for a call that waits for work may take.
+/// Added to the requested wait to get the deadline of a long poll for work.
 const POLL_SLACK: Duration = Duration::from_secs(10);
-/// How long a stream may be silent.
+/// Idle timeout of a stream.
 const STREAM_SILENCE: Duration = Duration::from_secs(30);
-/// Largest message taken: pieces of streams have about a megabyte.
+/// Largest accepted message. Stream messages have about a megabyte.
 const MESSAGE_MAX: usize = 8 << 20;
-/// After so many calls without an answer another coordinator is tried.
+/// After this many unanswered calls in a row, the client tries another coordinator.
 const PATIENCE: u32 = 2;
 
-/// The kind of a refusal that says that slots of the index moved.
+/// The error kind for index slots that have moved.
 const MOVED: &str = "moved";
 
-/// Where channels to coordinators come from.
+/// A source of gRPC channels to coordinators.
 pub trait Channels: Send + Sync + 'static {
-    /// A channel to the coordinator that is tried first now. It connects when it is used, and again when it broke.
+    /// A channel to the currently preferred coordinator. It connects on first use, and reconnects after a failure.
     fn channel(&self) -> Channel;
 
-    /// Another coordinator is tried first from now on.
+    /// Prefers another coordinator from now on.
     fn skip(&self);
 
-    /// Hears where all coordinators are now, with every answer that says it. Who has one way to one coordinator has no use for it.
+    /// Receives the coordinators' addresses from each response that has them. A source with one fixed coordinator ignores them.
     fn learn(&self, _coordinators: &[String]) {}
 }
 
-/// The coordinators of a cluster.
 pub struct Client<C> {
     channels: C,
     current: Mutex<Current>,
@@ -70,7 +69,7 @@ pub struct Client<C> {
 
 struct Current {
     client: AgentClient<Channel>,
-    /// Counts the channels: a call on an old one says nothing of the present one.
+    /// The channel's generation. A call on an older channel says nothing about the current one.
     number: u64,
     failures: u32,
 }
@@ -81,7 +80,7 @@ fn client_of(channel: Channel) -> AgentClient<Channel> {
 
 pub fn request<M>(message: M, deadline: Duration) -> Request<M> {
     let mut request = Request::new(message);
-    // The server stops waiting when nobody waits for the answer.
+    // This makes the server stop waiting when the client does.
     request.set_timeout(deadline);
     trace::carry_in(&mut request);
     request
@@ -115,7 +114,7 @@ impl<C: Channels> Client<C> {
         result
     }
 
-    /// Takes another channel when the present one gave no answer several times.
+    /// Switches to another channel after several unanswered calls.
     fn note(&self, number: u64, is_silent: bool) {
         let mut current = lock(&self.current);
         if current.number != number {
@@ -147,7 +146,7 @@ pub async fn answered<T>(
     }
 }
 
-/// The next message of a stream; none at its good end.
+/// The next message of a stream; none at its normal end.
 async fn next<M>(stream: &mut Streaming<M>) -> Result<Option<M>, CallError> {
     match tokio::time::timeout(STREAM_SILENCE, stream.message()).await {
         Ok(Ok(message)) => Ok(message),
@@ -159,8 +158,8 @@ async fn next<M>(stream: &mut Streaming<M>) -> Result<Option<M>, CallError> {
     }
 }
 
-/// What a status means. A coordinator says it with its kind; without that it is from a proxy or from this side of a broken connection, where only
-/// codes that no broken connection has are final.
+/// Classifies a gRPC status. A coordinator's status carries its kind. Any other comes from a proxy or a broken connection, and is final
+/// only if a broken connection never has its code.
 pub fn error_of(status: &Status) -> CallError {
     let why = || match status.message() {
         "" => status.code().to_string(),
@@ -225,7 +224,7 @@ impl<C: Channels> Client<C> {
     }
 }
 
-/// One try of a call that is answered with one message, which its server stops working on at the deadline.
+/// One try of a unary call. The server stops working on it at the deadline.
 macro_rules! one_try {
     ($self:ident, $deadline:expr, $call:ident($message:ident)) => {{
         let deadline = $deadline;
@@ -354,7 +353,7 @@ impl<C: Channels> Coordinator for Client<C> {
         let mut stream = self
             .call(CALL, |mut client| async move { client.owed(message).await })
             .await?;
-        // The rest is asked for when these are worked off.
+        // The caller requests the rest after it has replicated these rows.
         match next(&mut stream).await? {
             Some(piece) => piece.rows.iter().map(wire::store::owed_row).collect(),
             None => Ok(Vec::new()),
@@ -386,7 +385,7 @@ impl<C: Channels> Coordinator for Client<C> {
         let stream = self
             .call(CALL, |mut client| async move { client.watch(message).await })
             .await?;
-        // This stream may be silent for days. HTTP/2 finds out whether the connection lives.
+        // This stream may be idle for days. HTTP/2 detects a dead connection.
         Ok(stream
             .map(|update| match update {
                 Ok(update) => wire::watch_update(update),

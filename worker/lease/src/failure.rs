@@ -1,25 +1,23 @@
-//! The failure of an attempt as the coordinator stores it: a kind that decides what happens next, and a message and a hint for people.
+//! An attempt's failure as the coordinator stores it: a kind that decides what happens next, and a message and a hint for users.
 
 use std::fmt;
 
 use tresor_vocabulary::counts::Requests;
 use tresor_vocabulary::failure::Kind;
 
-/// Longest message and hint, bytes: chains of causes with names of objects in them have some hundred.
+/// Longest message and hint, bytes. Error chains with object names have a few hundred.
 pub const TEXT_MAX: usize = 1000;
 
-/// Why an attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// What helps.
     pub kind: Kind,
     /// What failed and why, outermost first, without control characters.
     pub message: String,
     /// What to do; may be empty.
     pub hint: String,
-    /// Whether it is a disk's or the index's on this machine, and not the vault's or its store's.
+    /// Whether a disk or the index on this host failed, and not the vault or its store.
     pub of_machine: bool,
-    /// What was asked of the store until then.
+    /// The store requests made before the failure.
     pub requests: Requests,
 }
 
@@ -30,7 +28,6 @@ impl fmt::Display for Failure {
 }
 
 impl Failure {
-    /// A failure of that kind.
     pub fn new(kind: Kind, message: impl AsRef<str>, hint: impl AsRef<str>) -> Self {
         Self {
             kind,
@@ -46,7 +43,7 @@ impl Failure {
         Self::new(Kind::Lost, "the worker is stopping", "")
     }
 
-    /// The next attempt has a newer lease.
+    /// The lease may be outdated, and the next attempt gets a newer one.
     pub fn renewed() -> Self {
         Self::new(
             Kind::Lost,
@@ -55,13 +52,12 @@ impl Failure {
         )
     }
 
-    /// It was cancelled.
     pub fn cancelled() -> Self {
         Self::new(Kind::Cancelled, "cancelled", "")
     }
 }
 
-/// Fit for logs and tables: paths and names of objects come from elsewhere.
+/// Sanitises a text for logs and tables, because paths and object names are untrusted.
 fn plain(text: &str) -> String {
     let mut plain: String = text.chars().filter(|c| !c.is_control()).collect();
     plain.truncate(plain.floor_char_boundary(TEXT_MAX));

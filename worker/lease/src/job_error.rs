@@ -6,7 +6,6 @@ use super::port::CallError;
 use crate::control::ControlError;
 use crate::error::{WorkerError, from_through};
 
-/// Nobody has said who answers for the index.
 #[derive(Debug, thiserror::Error)]
 #[error("no coordinator has sent the list of index slots yet")]
 pub struct NoMap;
@@ -51,12 +50,12 @@ pub enum JobError {
     LaterCatalogue { there: u64, ours: u64 },
     #[error("the store at {0} does not answer")]
     Slow(String),
-    /// ◆ Nothing is deleted there.
+    /// ◆ The job deletes nothing in that store.
     #[error("the stores {0} and {1} are the same place, so nothing was deleted")]
     SamePlace(String, String),
     #[error("store {0} does not answer, and may be the same place, so nothing was deleted yet")]
     Undecided(String),
-    /// ◆ Nothing more is deleted there.
+    /// ◆ The job deletes nothing more in that store.
     #[error("store {url} may have the last copy, so it is not emptied: {why}")]
     LastCopy { url: String, why: String },
     #[error("an earlier job still uses the index of the vault")]
@@ -84,7 +83,7 @@ impl JobError {
         }
     }
 
-    /// The error of a component, if this is one of that type.
+    /// Downcasts to a component's error type.
     pub fn component<E: std::error::Error + 'static>(&self) -> Option<&E> {
         match self {
             Self::Worker(error) => error.component(),

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use tokio::net::TcpListener;
 
-/// Listens at a port of this host, for everybody.
+/// Listens on a port on all interfaces.
 pub async fn bind(port: u16) -> io::Result<TcpListener> {
     // This accepts IPv4 and IPv6, if the host has both.
     match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {

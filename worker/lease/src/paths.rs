@@ -14,7 +14,7 @@ pub fn source_spec(path: &str, format: &str, allow_live: bool, allow_backing: bo
     })
 }
 
-/// A path of this host. A relative one would mean another place with every way in which the worker is started.
+/// Requires an absolute path, because a relative one would depend on how the worker was started.
 pub fn host_path(text: &str) -> Result<PathBuf, JobError> {
     let path = Path::new(text);
     if path.is_absolute() {
@@ -23,7 +23,7 @@ pub fn host_path(text: &str) -> Result<PathBuf, JobError> {
     Err(JobError::Lease(format!("{text:?} is not an absolute path")))
 }
 
-/// A format by its name; none: by the extension.
+/// Parses a format's name; none: by the extension.
 pub fn disk_format(text: &str) -> Result<Option<DiskFormat>, JobError> {
     if text.is_empty() {
         return Ok(None);

@@ -125,18 +125,17 @@ impl JobKind for GroupBackupJob {
     }
 }
 
-/// What the point of a machine took, of a job that makes several.
+/// The byte counts of one VM's point in a group backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
-    /// The machine's item.
     pub item: ItemId,
-    /// The size of its disks.
+    /// The size of the VM's disks.
     pub bytes_logical: u64,
-    /// What was read of them, holes left out.
+    /// Excludes holes.
     pub bytes_read: u64,
-    /// What the vault did not have.
+    /// Bytes that deduplication did not find in the vault.
     pub bytes_new: u64,
-    /// What was put into the store.
+    /// Bytes uploaded to the store.
     pub bytes_stored: u64,
 }
 
@@ -187,10 +186,10 @@ impl State {
     }
 }
 
-/// What is told of an item that is backed up. `moment`: that of its group; 0: it has none.
+/// Builds the lease message for one item. `moment` identifies its consistency group's snapshot; 0: no group.
 fn backup(state: &State, session: &Session, id: ItemId, moment: u64) -> Result<v1::BackupWork, LeaseError> {
     let item = state.items().get(&id).ok_or(LeaseError::Missing("the item"))?;
-    // The session pins the parent of each item: no other point may be inherited from, whatever is the newest by now.
+    // The session pins each item's parent. The backup may inherit only from that point, even if a newer one exists by now.
     let mut parent = None;
     for pin in &session.pins {
         let point = state

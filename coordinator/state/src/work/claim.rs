@@ -49,7 +49,7 @@ impl JobKind for ClaimJob {
 
     fn complete(&self, state: &mut State, done: &Completed<'_>) -> Result<Ending, Refusal> {
         let vault = done.vault;
-        // ◆ The attempt claimed the main store of its start. The present one may lack both this claim and the points that were read.
+        // ◆ The attempt claimed the store that was main when it started. The current one may lack this claim and the points that were read.
         if state.is_of_former_main(vault, done.session) {
             return Err(Refusal::held("the vault has another main store since"));
         }
@@ -79,7 +79,7 @@ impl Vault {
 impl State {
     fn set_claim(&mut self, id: VaultId, claim: VaultClaim) -> Result<(), Refusal> {
         let vault = self.vaults.known("vault", &id)?;
-        // The same claim may be found again by a second attempt; a lower one, or another of its rank, is not ours any more.
+        // A second attempt may find the same claim again. A lower claim, or a different one of the same rank, is no longer ours.
         if let VaultState::Ready(before) = vault.state
             && claim != before
             && claim.n <= before.n

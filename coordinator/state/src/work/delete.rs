@@ -1,4 +1,4 @@
-//! Deletes a vault's data. The header and the claims go in a second attempt, when the log knows that all else is gone.
+//! Deletes a vault's data. A second attempt deletes the header and the claims, once the log knows that all else is gone.
 
 use tresor_proto::v1::{self, lease::Work as Message};
 use tresor_vocabulary::counts::Counts;
@@ -55,7 +55,7 @@ impl JobKind for DeleteJob {
 }
 
 impl State {
-    /// The audit trail says that data were deleted, and who wanted it.
+    /// Records the deletion and its requester in the audit trail.
     fn note_deletion(&mut self, id: JobId, last: Counts) {
         if let Some(job) = self.jobs.get(&id) {
             let name = self.vaults.get(&job.spec.vault).map_or("?", |vault| &vault.spec.name);

@@ -16,7 +16,7 @@ use crate::texts::{check_blob, check_line};
 pub struct KeysJob {
     /// The revision's name in the store.
     pub revision: String,
-    /// The change, for people.
+    /// Describes the change for display.
     pub what: String,
     /// The vault's next `VaultSpec::key`: the key of the home's new key file, wrapped by the cluster key. Empty: unchanged.
     pub key: Vec<u8>,

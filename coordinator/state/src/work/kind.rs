@@ -71,21 +71,20 @@ pub enum Notice {
     VerifyFailed,
 }
 
-/// Which stores of a vault with several a job needs.
+/// Which stores of a replicated vault a job needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
-    /// One of those to which backups write. Only backups do.
+    /// One of the stores that backups write to. Only backups use this.
     Written,
-    /// The main one.
     Main,
-    /// Any, because the job only reads.
+    /// Any store, because the job only reads.
     Any,
-    /// This one, for what the job does there.
+    /// This store, for this task.
     One(u16, StoreTask),
 }
 
 impl Reach {
-    /// Whether the job has to open the vault. Whoever reads a store and compares checksums needs no key.
+    /// Whether the job must unlock the vault. Comparing checksums needs no key.
     pub fn needs_key(self) -> bool {
         match self {
             Self::One(_, StoreTask::Verify(level)) => level.needs_keys(),
@@ -94,7 +93,7 @@ impl Reach {
     }
 }
 
-/// The subjects of a job, as people read them.
+/// The display names of a job's subjects.
 #[derive(Debug)]
 pub struct Names {
     pub vault_id: VaultId,
@@ -141,7 +140,7 @@ pub struct Completed<'a> {
     pub work: &'a Work,
     pub started: Time,
     pub outcome: &'a Outcome,
-    /// Where the attempt wrote, in a vault with several stores.
+    /// Where the attempt wrote, in a replicated vault.
     pub placed: Option<&'a Placed>,
     /// The stores that have all packs of the attempt.
     pub whole_in: Vec<u16>,
@@ -154,7 +153,7 @@ impl Completed<'_> {
         Refusal::invalid("outcome", "is not what this job makes")
     }
 
-    /// The counts of an outcome that has nothing else.
+    /// The counts of a plain `Outcome::Done`.
     pub(super) fn counts(&self) -> Result<Counts, Refusal> {
         match self.outcome {
             Outcome::Done { counts } => Ok(*counts),
@@ -181,6 +180,6 @@ pub enum Ending {
     Point(Counts, PointId),
     /// The job needs another attempt.
     Again(Counts),
-    /// The kind has closed the session and changed the job itself.
+    /// The `JobKind` has closed the session and updated the job itself.
     Settled,
 }

@@ -44,32 +44,25 @@ pub const WORDS: &[&str] = &[
     "files",
 ];
 
-/// Which of two waiting jobs goes first: the greater one.
+/// The queue order of jobs: the greater one goes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Urgency {
-    /// [`Work::is_awaited`].
     pub is_awaited: bool,
-    /// [`JobSpec::priority`].
     pub priority: i32,
 }
 
-/// Work to be done.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobSpec {
-    /// The vault.
     pub vault: VaultId,
-    /// What.
     pub work: Work,
-    /// Greater goes first, after those that somebody waits for ([`Urgency`]). 0 is normal.
+    /// Greater goes first, but after all awaited jobs ([`Urgency`]). 0 is normal.
     pub priority: i32,
-    /// Not before.
     pub not_before: Time,
-    /// The occurrence of the item's schedule, if that is why.
+    /// The scheduled time that triggered the job, if any.
     pub occurrence: Option<Time>,
 }
 
 impl JobSpec {
-    /// Work that may begin now.
     pub fn at_once(vault: VaultId, work: Work, now: Time) -> Self {
         Self {
             vault,
@@ -80,7 +73,6 @@ impl JobSpec {
         }
     }
 
-    /// How soon the job gets a worker, compared with others.
     pub fn urgency(&self) -> Urgency {
         Urgency {
             is_awaited: self.work.is_awaited(),
@@ -132,17 +124,17 @@ impl Work {
         self.kind().profile()
     }
 
-    /// Whether it runs without a permit, in a process that may outlive the worker. See [`Mode::Detached`].
+    /// Whether the job runs without a permit, in a process that may outlive the worker. See [`Mode::Detached`].
     pub fn is_apart(&self) -> bool {
         matches!(self.profile().mode, Mode::Detached | Mode::Export)
     }
 
-    /// Whether somebody waits for the data. After the loss of a host, hundreds of backups may wait, and none is as urgent as one restore.
+    /// Whether a user waits for the data. After the loss of a host, hundreds of backups may be queued, and none is as urgent as one restore.
     pub fn is_awaited(&self) -> bool {
         self.profile().mode != Mode::Background
     }
 
-    /// Whether the command that asked for it does the work in standalone mode. See [`Mode::Export`].
+    /// Whether the requesting command does the work itself in standalone mode. See [`Mode::Export`].
     pub fn is_done_by_command(&self) -> bool {
         self.profile().mode == Mode::Export
     }
@@ -163,15 +155,15 @@ impl Work {
         self.profile().host
     }
 
-    /// ◆ Gives several machines a moment of their own, by a log index that nothing else has as its number. Others of their group may have had theirs by now,
-    /// and no point may claim to be of the same moment.
+    /// ◆ Splits a group backup from its group: it gets its own `moment`, a log index that nothing else uses as a number. The other VMs
+    /// may have their points by now, and no later point may claim the same instant.
     pub(super) fn part(&mut self, index: u64) {
         if let Self::Together(GroupBackupJob { moment, jobs, .. }) = self {
             (*moment, *jobs) = (index, 1);
         }
     }
 
-    /// The items that it backs up; none, if it does something else.
+    /// The items that the job backs up; empty for other kinds.
     pub fn items(&self) -> &[ItemId] {
         match self {
             Self::Backup(BackupJob { item, .. }) => std::slice::from_ref(item),
@@ -180,7 +172,7 @@ impl Work {
         }
     }
 
-    /// The items that it backs up, and those that it has backed up in earlier attempts.
+    /// Like `items`, plus those that earlier attempts backed up.
     pub fn all_items(&self) -> Vec<ItemId> {
         let mut all: Vec<ItemId> = self.made().iter().map(|made| made.item).collect();
         let others = self.items().iter().filter(|item| !all.contains(item));
@@ -189,7 +181,7 @@ impl Work {
         all
     }
 
-    /// Machines that have their points, of a job of several.
+    /// The VMs of a group backup that already have their points.
     pub fn made(&self) -> &[Made] {
         match self {
             Self::Together(GroupBackupJob { made, .. }) => made,
@@ -197,7 +189,7 @@ impl Work {
         }
     }
 
-    /// The point that it restores, on which worker, and how.
+    /// The point, worker and target of a restore.
     pub fn restore(&self) -> Option<(PointId, &str, &RestoreTarget)> {
         match self {
             Self::Restore(RestoreJob { point, host, target })

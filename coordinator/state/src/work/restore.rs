@@ -161,25 +161,23 @@ impl JobKind for InstantRestoreJob {
     }
 }
 
-/// A machine that is made of a point.
+/// The VM that a restore defines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineTarget {
-    /// Its name.
     pub name: String,
-    /// It keeps the UUID and the MAC addresses of the point.
+    /// Keeps the UUID and the MAC addresses of the point.
     pub same_identity: bool,
-    /// The host's network for each network of the point; cards of others come up disconnected.
+    /// Maps the point's networks to the host's. NICs on unmapped networks come up disconnected.
     pub networks: BTreeMap<String, String>,
-    /// It is started at the end.
+    /// Starts the VM after the restore.
     pub start: bool,
 }
 
-/// Where and how a restore writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreTarget {
     /// The disk's name; empty: all disks.
     pub disk: String,
-    /// A file for one disk, a folder for several.
+    /// A file for one disk, a directory for several.
     pub path: String,
     /// `raw`, `qcow2`, …; empty: by the extension.
     pub format: String,
@@ -232,7 +230,7 @@ impl State {
             let rule = "does not go together with in_place; choose one";
             return Err(Refusal::invalid("overwrite", rule));
         }
-        // Two restores to one place would overwrite each other.
+        // Two restores to the same path would overwrite each other.
         match self.open_restore(host, &target.path) {
             Some(job) => {
                 let beside = format!(": it restores to {host}:{}", target.path);

@@ -1,4 +1,4 @@
-//! Explains why an item is late, fails or has no point, or that everything is well.
+//! Explains why an item is late, fails or has no point, or that it is healthy.
 
 use tresor_vocabulary::ids::ItemId;
 

@@ -16,12 +16,11 @@ use crate::state::work::Names;
 use crate::state::{State, logs};
 use crate::status::Seen;
 
-/// For how long after its end a log is on its way, milliseconds: workers give up sooner.
+/// How long after an attempt's end its log may still arrive, milliseconds. Workers give up sooner.
 const ON_ITS_WAY_MS: i64 = 15_000;
-/// Workers that are named with their reasons; of more their number is told by reason.
+/// Up to this many workers are listed with their reasons. More are counted by reason.
 const WORKERS_NAMED: usize = 10;
 
-/// What a job does, in words.
 fn what(state: &State, id: JobId, job: &Job) -> String {
     let items = job.spec.work.all_items();
     let item = match convert::item_of(state, job) {
@@ -91,7 +90,7 @@ fn waits(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
     because
 }
 
-/// Jobs that could be chosen before this one.
+/// Counts the jobs that could be chosen before this one.
 fn before(seen: Seen<'_>, id: JobId, job: &Job) -> usize {
     let others = seen.state.open_jobs().filter(|other| *other != id);
     others
@@ -103,7 +102,7 @@ fn before(seen: Seen<'_>, id: JobId, job: &Job) -> usize {
         .count()
 }
 
-/// Each worker's reason; of many workers how many have which kind of reason.
+/// Lists each worker's reason, or counts the workers by reason if there are many.
 fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
     if workers.len() <= WORKERS_NAMED {
         return workers
@@ -208,7 +207,7 @@ fn times(count: u32) -> String {
     }
 }
 
-/// Attempts that failed, the newest first; the last of a failed job was told already.
+/// Describes failed attempts, the newest first. Skips the last attempt of a failed job, which `failed` describes.
 fn attempts(state: &State, job: &Job) -> Vec<String> {
     let told = usize::from(job.state == JobState::Failed);
     let failed = |attempt: &Attempt| {
@@ -224,7 +223,7 @@ fn attempts(state: &State, job: &Job) -> Vec<String> {
     job.attempts.iter().rev().skip(told).filter_map(failed).collect()
 }
 
-/// Why there is no log of an attempt, and what is known of it beside.
+/// Explains why an attempt has no log, and adds its last known progress.
 pub fn why_no_log(state: &State, attempt: &Attempt, heard: Option<(Time, LastHeard)>, now: Time) -> String {
     let last = match heard {
         Some((at, heard)) => {

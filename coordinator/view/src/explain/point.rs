@@ -1,4 +1,4 @@
-//! Explains why a point stays, expires, or cannot be shown any more.
+//! Explains why a point is kept, expires, or can no longer be undeleted.
 
 use tresor_vocabulary::ids::PointId;
 

@@ -1,4 +1,4 @@
-//! Describes the problems that need a person, and what to do about them. Danger for data comes first.
+//! Describes the problems that need an operator, and their remedies. Risks to data come first.
 
 use std::collections::BTreeSet;
 
@@ -17,23 +17,23 @@ use crate::state::rows::{JobState, VaultState};
 use crate::state::work::InstantRestoreJob;
 use crate::state::{FOUNDED_AGAIN, ITEMS_MAX, POINTS_MAX, State};
 
-/// How long a vault may take to be made, milliseconds: its job takes seconds once a worker has it.
+/// Warn when creating a vault takes longer, milliseconds. The job takes seconds once a worker has it.
 const MAKING_MS: i64 = 10 * 60 * 1000;
-/// How long a job that could begin may wait for a worker before it is told, milliseconds.
+/// Warn when a runnable job waits longer for a worker, milliseconds.
 const WAITING_MS: i64 = 3600 * 1000;
-/// How long a catalogue may lack something, milliseconds. Another one is put after ten minutes or, where the only worker has one permit, after the backup
-/// that has it.
+/// Warn when a catalogue is outdated for longer, milliseconds. A new one is written after ten minutes or, if the only worker has one
+/// permit, after the running backup.
 const CATALOGUE_MS: i64 = 6 * 3600 * 1000;
-/// How long before its end to report a certificate that was not renewed, in milliseconds. It should be renewed when ten days are left.
+/// Warn this long before a certificate expires, milliseconds. It should be renewed when ten days are left.
 const CERTIFICATE_MS: i64 = 7 * 24 * 3600 * 1000;
-/// Things that a sentence names; of more it says how many.
+/// Most names in a sentence. The rest are only counted.
 const NAMED_MAX: usize = 5;
-/// How long a channel may take no notification before it is told, milliseconds: receivers are restarted.
+/// Warn when a channel accepts no notification for longer, milliseconds. This allows for a restart of the receiver.
 const CHANNEL_MS: i64 = 15 * 60 * 1000;
-/// A bound of the state is told from here on, percent.
+/// Warn when a table reaches this percentage of its bound.
 const NEARLY_FULL: u64 = 90;
 
-/// Names by which a worker's machine can be meant.
+/// The worker names and host names by which users can refer to a host.
 pub(super) fn hosts(state: &State) -> BTreeSet<&str> {
     let present = state.workers().values().filter(|worker| !worker.removed);
     present
@@ -41,23 +41,23 @@ pub(super) fn hosts(state: &State) -> BTreeSet<&str> {
         .collect()
 }
 
-/// What a sentence is about.
+/// The topic of a warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum About {
-    /// [`Causes`](super::causes::Causes) has all of it as one cause for each vault.
+    /// [`Causes`](super::causes::Causes) merges these into one cause per vault.
     Damage,
     /// A store that makes the verdict "not safe".
     Danger,
     Vault,
     Store,
     Cluster,
-    /// Machines where workers run, or should. [`Causes`](super::causes::Causes) has the same, item by item.
+    /// Hosts with an offline or missing worker. [`Causes`](super::causes::Causes) reports the same, item by item.
     Host,
     /// Jobs that wait.
     Wait,
 }
 
-/// All that needs a person, and what each is about.
+/// All warnings, each with its topic.
 pub(super) fn told(seen: Seen<'_>, items: &Items) -> Vec<(About, String)> {
     let mut all = Vec::new();
     let mut tell = |about: About, say: &dyn Fn(&mut Vec<String>)| {
@@ -151,7 +151,7 @@ fn damage(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
     }
 }
 
-/// What verifies of each vault found, and none since has found mended.
+/// Warns of verify errors that no later verify has cleared.
 fn verified(seen: Seen<'_>, said: &mut Vec<String>) {
     for (name, id) in seen.state.vaults_by_name() {
         if let Some(verified) = seen.state.found_wrong(id) {
@@ -181,7 +181,7 @@ fn clock(seen: Seen<'_>, said: &mut Vec<String>) {
             "The cluster was recovered after a loss. Nothing expires until a person has checked its policies and holds, and runs: tresor cluster confirm-clock",
         ));
     } else if seen.presence.is_of_home() {
-        // Nobody has to confirm that a home has rested, because the next command does that. But if no command comes soon enough, a policy would do nothing.
+        // In standalone mode the next command confirms the clock after an idle time. But if commands are too rare, nothing ever expires.
         let has_policy = seen.state.policies().iter().next().is_some();
         if let Some(step) = stopped.filter(|step| *step < 0) {
             said.push(format!(
@@ -220,7 +220,7 @@ fn vaults(seen: Seen<'_>, said: &mut Vec<String>) {
         }
         match vault.state {
             VaultState::Claiming => match state.open_upkeep(id, true) {
-                // The job failed for good, or somebody cancelled it.
+                // The job failed permanently, or was cancelled.
                 None => said.push(match failed_claim(state, id) {
                     Some((job, why)) => {
                         format!("Could not make vault {name}: {why}. Solve this, then run: tresor job retry {job}")
@@ -228,7 +228,7 @@ fn vaults(seen: Seen<'_>, said: &mut Vec<String>) {
                     None => format!("Vault {name} was not made. Run `tresor vault remove {name}`, and make it again"),
                 }),
                 Some(job) => {
-                    // A vault may be claimed long after it was made, when the cluster was founded again.
+                    // After a cluster recovery, a vault may be claimed long after it was created.
                     let since = state.jobs().get(&job).map_or(vault.added, |job| job.created);
                     let made = match vault.spec.origin {
                         VaultOrigin::Make => "made",
@@ -271,7 +271,7 @@ fn vaults(seen: Seen<'_>, said: &mut Vec<String>) {
 }
 
 fn failed_claim(state: &State, vault: VaultId) -> Option<(JobId, String)> {
-    // The newest one counts, and a vault has only a few.
+    // Only the newest claim job matters, and a vault has few.
     let (id, job) = state
         .jobs()
         .iter()
@@ -352,7 +352,7 @@ fn workers(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
     }
 }
 
-/// Silent workers, and disks where none runs.
+/// Warns of offline workers, and of disks on hosts without a worker.
 fn hosts_away(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
     let Seen { state, presence, .. } = seen;
     let is_silent = |id: &WorkerId| {
@@ -372,7 +372,7 @@ fn hosts_away(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
     }
 }
 
-/// Machines that still run on a recovery point, and do not get on.
+/// Warns of instant recoveries that failed to finish writing their disks.
 fn machines(seen: Seen<'_>, said: &mut Vec<String>) {
     let jobs = seen.state.open_jobs();
     for (id, job) in jobs.filter_map(|id| Some((id, seen.state.jobs().get(&id)?))) {
@@ -380,7 +380,7 @@ fn machines(seen: Seen<'_>, said: &mut Vec<String>) {
             continue;
         };
         let failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());
-        // The next worker goes on with what one had that stopped.
+        // If the worker was lost, the next one resumes the job.
         if let Some(failure) = failure.filter(|failure| failure.kind != failure::Kind::Lost) {
             said.push(format!(
                 "Machine {} on {host} does not have all of its disks yet: {} (tresor job show {id})",
@@ -417,7 +417,7 @@ fn policies(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-/// Channels of notifications that nobody hears.
+/// Warns of notification channels that fail to deliver.
 fn channels(seen: Seen<'_>, said: &mut Vec<String>) {
     for (name, channel) in seen.state.channels().iter() {
         let trouble = channel.trouble.as_ref();
@@ -431,7 +431,7 @@ fn channels(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-/// A home has recovery kits instead.
+/// Warns if no copy of the cluster key was confirmed. Standalone mode has recovery kits instead.
 fn key_copy(seen: Seen<'_>, said: &mut Vec<String>) {
     if !seen.presence.is_of_home() && !seen.state.vaults().is_empty() && !seen.state.has_key_copy() {
         said.push(String::from(

@@ -1,4 +1,4 @@
-//! Why items are not safe. People on call need the cause and not its symptoms: a host that is silent is one cause, however many items it has.
+//! Groups unsafe items by root cause, for on-call staff. An offline host is one cause, however many items it has.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,15 +18,15 @@ use crate::state::State;
 use crate::state::rows::{Item, JobState};
 use crate::verdict::is_damaged;
 
-/// Items that are told one by one. Of more their number is told.
+/// Most items that are listed individually. The rest are only counted.
 const OWN_MAX: usize = 5;
-/// A state of a cause that harms no item yet.
+/// The state of a cause that affects no item yet.
 const WARNING: &str = "warning";
 
-/// What items have in common that are not safe. The first that is true of one counts.
+/// The cause that unsafe items share. The first variant that applies wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Why {
-    /// The worker that reaches their disks is silent.
+    /// The worker that reaches their disks is offline.
     Silent(WorkerId),
     /// No worker runs where their disks are.
     NoWorker(String),
@@ -34,17 +34,17 @@ enum Why {
     Full(VaultId),
     /// Their jobs wait.
     Waits(VaultId),
-    /// Their jobs failed with the same words.
+    /// Their jobs failed with the same message.
     Failed(VaultId, String),
     /// They are new.
     New,
-    /// Nothing.
+    /// The item shares its cause with no other.
     Own(ItemId),
 }
 
 #[derive(Debug)]
 struct Group {
-    /// The worst one.
+    /// The worst state in the group.
     state: ItemState,
     items: u64,
     first: ItemId,
@@ -56,13 +56,13 @@ struct Group {
 pub(super) struct Causes<'s> {
     seen: Seen<'s>,
     board: &'s Board<'s>,
-    /// Workers by the names that people give to their machines.
+    /// Workers by their own name and by their host name.
     workers: BTreeMap<&'s str, Vec<WorkerId>>,
     silent: Vec<WorkerId>,
     groups: BTreeMap<Why, Group>,
     /// How many items have a damaged newest point in each vault.
     damaged: BTreeMap<VaultId, u64>,
-    /// How many protected items depend on a silent worker, also those that are still safe.
+    /// How many protected items depend on each offline worker, including items that are still safe.
     stranded: BTreeMap<WorkerId, u64>,
 }
 
@@ -91,7 +91,7 @@ impl<'s> Causes<'s> {
         }
     }
 
-    /// How many workers do not answer.
+    /// The number of offline workers.
     pub(super) fn silent(&self) -> u64 {
         self.silent.len() as u64
     }
@@ -124,7 +124,7 @@ impl<'s> Causes<'s> {
         }
     }
 
-    /// The backup of an item, if it waits and could begin.
+    /// The item's backup job, if it is queued and runnable.
     fn waiting(&self, id: ItemId) -> Option<JobId> {
         let job = self.seen.state.open_backup(id)?;
         let row = self.seen.state.jobs().get(&job)?;
@@ -166,9 +166,9 @@ impl<'s> Causes<'s> {
         }
     }
 
-    /// All causes, the worst first. `warnings` are what needs a person, too.
+    /// All causes, the worst first. Includes the `warnings` that no other cause covers.
     pub(super) fn told(mut self, warnings: &[(About, String)]) -> Vec<v1::Cause> {
-        // What happened to one item is its own.
+        // A failure of a single item is reported as that item's own cause.
         let alone = self
             .groups
             .extract_if(.., |why, group| matches!(why, Why::Failed(..)) && group.items == 1);
@@ -335,7 +335,7 @@ impl<'s> Causes<'s> {
         }
     }
 
-    /// Why an item is not safe, in its own words.
+    /// Describes why one item is not safe.
     fn what(&self, id: ItemId) -> String {
         let state = self.seen.state;
         let Some(item) = state.items().get(&id) else {
@@ -380,7 +380,7 @@ impl<'s> Causes<'s> {
         }
     }
 
-    /// Why jobs of a vault wait: what the first of them waits for.
+    /// Explains why a vault's jobs wait, using the first one's reason.
     fn wait(&self, vault: &str, group: &Group, which: v1::ListItemsRequest) -> v1::Cause {
         let Seen {
             state, presence, plans, ..
@@ -425,7 +425,7 @@ fn on_host(host: &str) -> v1::ListItemsRequest {
     }
 }
 
-/// Items that are not told one by one.
+/// Summarises the items that are not listed individually.
 fn more(worst: ItemState, count: u64) -> v1::Cause {
     v1::Cause {
         kind: String::from("item"),
@@ -448,7 +448,7 @@ fn explain_item(state: &State, id: ItemId) -> String {
     format!("tresor explain item {}", shell::word(&convert::item_name(state, id)))
 }
 
-/// What helps against the newest failure of an item.
+/// The hint of an item's newest failure.
 fn hint_of(state: &State, id: ItemId) -> String {
     let failed = state.items().get(&id).and_then(|item| item.last_failure.as_ref());
     failed.map(|failed| shown(&failed.failure.hint)).unwrap_or_default()

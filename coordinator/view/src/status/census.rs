@@ -1,4 +1,4 @@
-//! How all items stand at one moment. It costs a look at each of them, so it is made once for everybody who asks in the same two seconds.
+//! A snapshot of all items' states. It visits every item, so all requests within two seconds share one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +18,10 @@ use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::Item;
 
-/// What "tonight" is: so long before and after now, milliseconds.
+/// "Tonight" extends this far before and after now, milliseconds.
 const NIGHT_MS: i64 = 12 * 3600 * 1000;
 
-/// An item, as far as lists are ordered by it.
+/// An item's sort keys.
 #[derive(Debug, Clone, Copy)]
 struct Row {
     item: ItemId,
@@ -29,12 +29,11 @@ struct Row {
     newest: Option<Time>,
 }
 
-/// All items at one moment.
 #[derive(Debug)]
 pub struct Census {
-    /// When it was made, by the monotonic clock.
+    /// The snapshot's time on the monotonic clock.
     pub made_ms: u64,
-    /// The next entry of the audit trail then. Whatever a person changes makes another one.
+    /// The next audit sequence number at that time. Any change by a user advances it, and so invalidates the snapshot.
     pub audited: u64,
     pub history: Arc<History>,
     pub(super) items: Items,
@@ -42,12 +41,12 @@ pub struct Census {
     pub(super) causes: Vec<v1::Cause>,
     pub(super) silent: u64,
     pub(super) tonight: v1::Tonight,
-    /// By name.
+    /// Sorted by name.
     rows: Vec<Row>,
 }
 
 impl Census {
-    /// `before` is an earlier one, from which something may still be good.
+    /// `before` is an earlier snapshot, whose history is reused while it is fresh.
     pub fn of(seen: Seen<'_>, zone: &TimeZone, before: Option<&Self>) -> Self {
         let Seen { state, now, .. } = seen;
         let history = before.map(|before| &before.history).filter(|known| known.is_good(now));
@@ -89,14 +88,13 @@ impl Census {
         }
     }
 
-    /// Of all items.
     pub(super) fn counts(&self) -> v1::ItemCounts {
         let mut counts = v1::ItemCounts::default();
         self.rows.iter().for_each(|row| count(&mut counts, row.state, 1));
         counts
     }
 
-    /// Looks for items. The order is that of the moment when this was made.
+    /// Searches items. The order reflects the time of the snapshot.
     pub fn find(&self, state: &State, presence: &Presence, search: &Search<'_>) -> Found {
         let hosts = hosts_meant(state, search.host);
         let words: Vec<String> = search.text.split_whitespace().map(str::to_lowercase).collect();
@@ -116,7 +114,7 @@ impl Census {
                 found.push(row);
             }
         }
-        // Those that are alike stay by name.
+        // The sorts are stable, so ties stay in name order.
         match search.order {
             Order::Name => {}
             Order::State => found.sort_by_key(|row| rank(row.state)),
@@ -130,7 +128,7 @@ impl Census {
     }
 }
 
-/// The place of a state in a list that begins with what is not safe.
+/// A state's sort rank, the worst first.
 pub(super) fn rank(state: ItemState) -> usize {
     match state {
         ItemState::Damaged => 0,
@@ -143,7 +141,7 @@ pub(super) fn rank(state: ItemState) -> usize {
     }
 }
 
-/// Whether an item has no whole point that is as new as its policy asks for.
+/// Whether an item lacks an intact point that is as recent as its policy requires.
 pub(super) fn is_unsafe(state: ItemState) -> bool {
     matches!(
         state,
@@ -151,7 +149,7 @@ pub(super) fn is_unsafe(state: ItemState) -> bool {
     )
 }
 
-/// Items in which states are looked for.
+/// A search's filter on item states.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
     All,
@@ -160,7 +158,6 @@ pub enum Wanted {
 }
 
 impl Wanted {
-    /// The name of all that are not safe.
     pub const NOT_SAFE: &str = "not safe";
 
     pub fn read(text: &str) -> Option<Self> {
@@ -183,9 +180,9 @@ impl Wanted {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     Name,
-    /// What is not safe comes first.
+    /// Unsafe items come first.
     State,
-    /// The oldest newest point comes first.
+    /// The item whose newest point is oldest comes first.
     Age,
     /// The largest comes first.
     Size,
@@ -205,10 +202,10 @@ impl Order {
     }
 }
 
-/// What is looked for. What is empty is not asked for.
+/// An item search. Empty fields match everything.
 #[derive(Debug, Clone)]
 pub struct Search<'m> {
-    /// Words that have to be in its name, host, labels or policy.
+    /// Words that must occur in the item's name, host, labels or policy.
     pub text: &'m str,
     pub host: &'m str,
     pub vault: Option<VaultId>,
@@ -219,7 +216,7 @@ pub struct Search<'m> {
 }
 
 impl Search<'_> {
-    /// Whether it asks for anything but states.
+    /// Whether the search filters on anything but the state.
     fn narrows(&self) -> bool {
         let has_text = !self.text.trim().is_empty() || !self.host.is_empty() || !self.labels.is_empty();
         has_text || self.vault.is_some() || self.policy.is_some()
@@ -251,15 +248,14 @@ impl Search<'_> {
     }
 }
 
-/// What was found.
 pub struct Found {
-    /// In the order that was asked for.
+    /// In the requested order.
     pub items: Vec<ItemId>,
-    /// Those of other states, too.
+    /// The counts ignore the state filter.
     pub counts: v1::ItemCounts,
 }
 
-/// The machine that people mean by a name: a worker has one of its own, and one of its host.
+/// All aliases of the host that `name` refers to: the names of its workers, and their host names.
 fn hosts_meant<'s>(state: &'s State, name: &'s str) -> BTreeSet<&'s str> {
     if name.is_empty() {
         return BTreeSet::new();
@@ -270,7 +266,7 @@ fn hosts_meant<'s>(state: &'s State, name: &'s str) -> BTreeSet<&'s str> {
     names.filter(|name| !name.is_empty()).chain([name]).collect()
 }
 
-/// Whether a text has a word, in any case. The word has to be in lower case.
+/// Whether `text` contains `word`, ignoring case. `word` must be in lower case.
 pub fn has_word(text: &str, word: &str) -> bool {
     if !text.is_ascii() {
         return text.to_lowercase().contains(word);
@@ -279,7 +275,7 @@ pub fn has_word(text: &str, word: &str) -> bool {
     parts.any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Whether a word is in a label, or is one: `tier=gold`.
+/// Whether `word` occurs in a label's key or value, or matches both, as in `tier=gold`.
 fn is_label((key, value): (&String, &String), word: &str) -> bool {
     match word.split_once('=') {
         Some((wanted, part)) => key.to_lowercase() == wanted && (part.is_empty() || has_word(value, part)),
@@ -287,7 +283,7 @@ fn is_label((key, value): (&String, &String), word: &str) -> bool {
     }
 }
 
-/// Whether all labels that are asked for are there; one with an empty value asks for the label alone.
+/// Whether `labels` has all `wanted` labels. An empty wanted value matches any value.
 pub fn has_labels(labels: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> bool {
     wanted
         .iter()

@@ -1,4 +1,4 @@
-//! What backups came to on each of the last days, as far as their jobs are remembered.
+//! Daily backup results, as far back as the log keeps their jobs.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use crate::state::State;
 use crate::state::entry::Time;
 use crate::state::rows::JobState;
 
-/// Days of which the backups are counted.
+/// Days for which backups are counted.
 const NIGHTS: usize = 30;
-/// Days that are told of each item.
+/// Days that are shown per item.
 const DAYS: usize = 14;
-/// How long this is good, milliseconds. It costs a look at up to a hundred thousand jobs.
+/// Cache lifetime, milliseconds. A rebuild visits up to a hundred thousand jobs.
 const GOOD_MS: i64 = 30_000;
 
 #[derive(Debug, Default)]
@@ -27,12 +27,12 @@ pub struct History {
     nights: Vec<v1::Night>,
     /// The size of the disks in an item's newest backup.
     sizes: BTreeMap<ItemId, u64>,
-    /// On which days a backup of an item failed: a bit for each.
+    /// A bitmap of the days on which a backup of the item failed.
     failed: BTreeMap<ItemId, u32>,
 }
 
 impl History {
-    /// The days are those of a time zone.
+    /// Days begin at midnight in `zone`.
     pub(super) fn of(state: &State, zone: &TimeZone, now: Time) -> Self {
         let today = now.timestamp().to_zoned(zone.clone()).date();
         let days = std::iter::successors(Some(today), |day| day.yesterday().ok());
@@ -51,7 +51,7 @@ impl History {
         history
     }
 
-    /// Whether it need not be made anew.
+    /// Whether the cached history is still fresh.
     pub(super) fn is_good(&self, now: Time) -> bool {
         (self.made..self.made.plus(GOOD_MS)).contains(&now)
     }
@@ -81,7 +81,7 @@ impl History {
                 _ => {}
             }
         }
-        // Days that are remembered in part, or before the first backup, say nothing.
+        // Skip days whose jobs were partly dropped, and days before the first backup.
         let remembered = state.ended_forgotten_before();
         let nights = self.days.iter().zip(counts);
         let nights = nights.skip_while(|((_, began), count)| match remembered {
@@ -109,7 +109,7 @@ impl History {
         self.sizes.get(&item).copied()
     }
 
-    /// The last days of an item, today last: `1` where it has a point, `0` where a backup failed or was late, `.` where there is neither.
+    /// One character per day, today last: `1` if the item has a point, `0` if a backup failed or was late, otherwise `.`.
     pub fn days_of(&self, state: &State, id: ItemId, late_since: Option<Time>) -> String {
         let mut has = vec![false; self.days.len()];
         let points = state.points_of(id).filter_map(|point| state.points().get(&point));

@@ -1,4 +1,4 @@
-//! Describes why the space of vaults is not freed, and what to do about it. What goes by itself needs nobody, and is told with each vault.
+//! Describes why garbage collection frees no space, and the remedy. Normal progress needs no operator, and is shown with each vault.
 
 use tresor_vocabulary::failure;
 use tresor_vocabulary::human;
@@ -13,7 +13,7 @@ use crate::lead::sweeps;
 use crate::policy::span_in_words;
 use crate::state::sweeps::Sweep;
 
-/// How long a cycle may run, or wait for a job, before it is told, milliseconds.
+/// Warn when a run lasts longer, or waits longer for a job, milliseconds.
 const LONG_MS: i64 = 2 * 24 * 3600 * 1000;
 
 pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
@@ -30,7 +30,7 @@ pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-/// Who runs an older version: before the first cycle nothing is freed because of that, and afterwards such workers get nothing to do.
+/// Warns of outdated nodes. They block the first garbage collection run, and after it outdated workers get no jobs.
 fn versions(seen: Seen<'_>, said: &mut Vec<String>) {
     let Seen { state, presence, .. } = seen;
     if Skills::used(state) != Skills::default() {
@@ -70,7 +70,7 @@ fn failed(name: &str, row: &Sweep) -> Option<String> {
     Some(format!("Could not free space in vault {name}: {why}"))
 }
 
-/// A part of the cycle that runs has failed, and has not ended it yet. In a home nothing happens before the next command.
+/// Warns of a failed part that has not ended the run yet. In standalone mode nothing happens until the next command.
 fn failing(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<String> {
     let waiting = row.due().into_iter().filter_map(|part| seen.state.open_part(id, part));
     let attempts =
@@ -101,7 +101,7 @@ fn lasts(seen: Seen<'_>, name: &str, row: &Sweep) -> Option<String> {
     })
 }
 
-/// Packs that could go if a job had ended that has lasted for days.
+/// Warns of condemned packs whose deletion waits for a job that has run for days.
 fn waits(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<String> {
     let (newest, _) = row.strikes.last()?;
     let (oldest, job) = seen.state.writing_in(id).next()?;
@@ -119,7 +119,7 @@ fn waits(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<Str
     })
 }
 
-/// A store is nearly full: what helps.
+/// Suggests a remedy for a nearly full store.
 fn short(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep, room: Room) -> String {
     let goes: u64 = row
         .list
@@ -127,7 +127,7 @@ fn short(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep, room: Room) -
         .flat_map(|list| &list.said.struck)
         .map(|struck| struck.bytes)
         .sum();
-    // What points need of struck packs is moved, and frees nothing.
+    // Live data in condemned packs is moved, and frees nothing.
     let goes = row
         .list
         .as_ref()

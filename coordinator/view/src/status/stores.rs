@@ -12,9 +12,9 @@ use crate::state::stores::{Standing, Store, Stores};
 use crate::stores::fault_of;
 use crate::verdict;
 
-/// A store may be in doubt for so long before it is told, milliseconds.
+/// Warn when a store needs a resync for longer, milliseconds.
 const DOUBT_MS: i64 = 3600 * 1000;
-/// A store may be behind for so long, milliseconds.
+/// Warn when the replication lag is greater, milliseconds.
 const BEHIND_MS: i64 = 24 * 3600 * 1000;
 
 pub(super) fn dangers(seen: Seen<'_>, said: &mut Vec<String>) {
@@ -52,10 +52,10 @@ pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
     }
 }
 
-/// What is wrong with a store: the worst of it, as the rest of a sentence.
+/// A store's worst problem, as the rest of a sentence.
 fn problem(seen: Seen<'_>, vault: VaultId, number: u16, store: &Store) -> Option<String> {
     if store.stays() && fault_of(seen.state, vault, number).is_some() {
-        // That is a danger.
+        // `dangers` reports this.
         return None;
     }
     let failing = store.failing.as_ref().map(|failing| &failing.newest.failure);
@@ -82,7 +82,7 @@ fn problem(seen: Seen<'_>, vault: VaultId, number: u16, store: &Store) -> Option
     }
 }
 
-/// A store still opens with keys that somebody may have taken away.
+/// Warns that removed keys may still open a store.
 fn old_keys(seen: Seen<'_>, vault: VaultId, number: u16) -> Option<String> {
     let since = seen.state.old_keys_since(vault, number)?;
     Some(format!(
@@ -90,7 +90,7 @@ fn old_keys(seen: Seen<'_>, vault: VaultId, number: u16) -> Option<String> {
     ))
 }
 
-/// Points that would be lost with the stores that do not answer.
+/// Warns of points that only unreachable stores have.
 fn only_away(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Stores) -> Option<String> {
     let state = seen.state;
     let counting = row.stores.iter().filter(|(_, store)| store.counts());
@@ -102,7 +102,7 @@ fn only_away(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Stores) -> Optio
         let mut numbers = stores.iter().map(|(number, _)| **number);
         numbers.any(|number| state.restores(id, number, point))
     };
-    // All other points are whole in every store that counts.
+    // All other points are complete in every trusted store.
     let lacked = state.lacked_points(id);
     let only_away = lacked.filter(|point| is_in(&away, *point) && !is_in(&present, *point));
     let named = |point: PointId| {
@@ -122,7 +122,7 @@ fn only_away(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Stores) -> Optio
     ))
 }
 
-/// Backups wait for a fail-over.
+/// Warns that backups wait for a failover.
 fn turning(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Stores) -> Option<String> {
     let missing = row.turning.iter().map(|number| seen.state.behind(id, *number).points);
     let missing = missing.max()?;

@@ -1,4 +1,4 @@
-//! Names disks that restores in place have not finished, and the commands that finish them.
+//! Names the disks of unfinished in-place restores, and the commands that finish them.
 
 use tresor_vocabulary::shell;
 
@@ -6,11 +6,11 @@ use super::Seen;
 use crate::lead::unfinished::UnfinishedDisk;
 use crate::state::State;
 
-/// Disks of one host that are named. Of more it says how many.
+/// Most disks that are named per host. The rest are only counted.
 const NAMED_MAX: usize = 5;
 
 pub(super) fn sentences(seen: Seen<'_>, said: &mut Vec<String>) {
-    // In a home the command line looks at the disks itself, because the worker may not run.
+    // In standalone mode the CLI checks the disks itself, because the worker may not be running.
     if seen.presence.is_of_home() {
         return;
     }

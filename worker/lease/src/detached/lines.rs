@@ -1,4 +1,4 @@
-//! What two processes say to each other over a socket: one JSON value in a line.
+//! The protocol between two processes on a socket: one JSON value per line.
 
 use std::io;
 
@@ -6,10 +6,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// Longest line: orders for the most disks that a machine can have take a tenth of it.
+/// Longest line. A request for a VM with the maximum number of disks takes a tenth of it.
 const LINE_MAX: u64 = 1 << 20;
 
-/// The next value; none: the other side has closed the connection. What was read is lost when the future is dropped.
+/// Reads the next value; none: the peer has closed the connection. Not cancel safe: dropping the future loses the bytes read so far.
 pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Option<T>> {
     let mut line = Vec::new();
     from.take(LINE_MAX).read_until(b'\n', &mut line).await?;

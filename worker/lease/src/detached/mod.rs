@@ -1,4 +1,4 @@
-//! Processes that outlive whoever started them.
+//! Processes that outlive the process that started them.
 
 pub mod lines;
 
@@ -12,21 +12,18 @@ use rustix::fs::FileType;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
-/// Where such processes come from: a service of this host starts one for each connection. Where that does not run, this process starts them itself. They outlive it
-/// then, too, unless it is a service of systemd, which kills all processes of a service that has ended.
+/// Starts detached processes through a service on this host, which spawns one per connection. Without that service, this process spawns
+/// them itself. They still outlive it, unless it is a systemd service: systemd kills all processes of a service that has ended.
 #[derive(Debug, Clone)]
 pub struct Apart {
     /// The service's socket.
     pub socket: PathBuf,
-    /// A program that serves the socket that is its standard input, and its arguments.
+    /// The program and its arguments. It serves the socket that it gets as standard input.
     pub command: Vec<OsString>,
 }
 
 impl Apart {
-    /// Starts a process, and connects to it.
-    ///
-    /// # Errors
-    /// When the service does not answer, and the program does not start either.
+    /// Starts a process and connects to it. Fails only if the service does not answer and the program cannot be spawned either.
     pub async fn start(&self) -> io::Result<UnixStream> {
         match UnixStream::connect(&self.socket).await {
             Ok(stream) => return Ok(stream),
@@ -42,7 +39,7 @@ impl Apart {
         };
         let (near, far) = std::os::unix::net::UnixStream::pair()?;
         near.set_nonblocking(true)?;
-        // It is not killed with what started it, and takes itself out of this session.
+        // The child is not killed with its parent, and leaves this session itself.
         Command::new(program)
             .args(arguments)
             .stdin(Stdio::from(OwnedFd::from(far)))
@@ -53,7 +50,7 @@ impl Apart {
     }
 }
 
-/// Where the processes log: where this one does, but not into a pipe. Whoever reads a pipe waits for its end, and such a process may stay for long.
+/// The child inherits stderr, unless that is a pipe. A pipe's reader waits for EOF, and the child may run for a long time.
 fn log() -> Stdio {
     let found = rustix::fs::fstat(io::stderr());
     match found.map(|found| FileType::from_raw_mode(found.st_mode)) {
