@@ -4,11 +4,11 @@
 //!
 //! # Keys of a home (`verb/bootstrap`)
 //!
-//! The command makes a vault's next keys, and the node writes them. The log contains none of these keys, not even encrypted. It has only
+//! The command generates a vault's next keys, and the node writes them. The log contains none of these keys, not even encrypted. It has only
 //! the secret of the home's key file, encrypted with the node's key.
 //!
-//! The home replaces its key file when the vault trusts the new one. After an interruption the next command does so, or `tresor node start`
-//! within 15 minutes. A take-over keeps an old key file that no longer opens the vault, under another name.
+//! The home replaces its key file once the vault accepts the new one. After an interruption the next command does so, or `tresor node start`
+//! within 15 minutes. A take-over renames and keeps an old key file that no longer opens the vault.
 #![allow(clippy::result_large_err, reason = "a command fails only once")]
 
 mod logging;

@@ -16,7 +16,7 @@ use crate::error::CliError;
 use crate::otlp::{Endpoint, Exporting};
 use crate::screen::Screen;
 
-/// A log level counts for these crates. Lines of libraries need a filter.
+/// A plain log level applies to these crates. Library logs need an explicit filter.
 const OURS: [&str; 5] = [
     "tresor",
     "tresor_coordinator",
@@ -69,12 +69,12 @@ const TARGETS: &[(&str, &str)] = &[
     ("tresor_worker::sweep", "tresor_worker_maintenance::sweep"),
     ("tresor_worker::unfinished", "tresor_worker_disk::unfinished"),
 ];
-/// The span of a whole command. People recognise it by the command that they typed.
+/// The span of a whole command. Human-readable logs omit it, because users know the command that they typed.
 const COMMAND: &str = "command";
-/// The variable in which a program that starts others names its trace.
+/// The environment variable in which a parent process passes its trace context.
 const PARENT: &str = "TRACEPARENT";
 
-/// The filter for a word. A level counts for our own crates, and libraries log only warnings. Every other word is used as a filter.
+/// Builds the log filter. A plain level applies to Tresor's crates, and libraries log only warnings. Any other text is used as a filter.
 ///
 /// A command that waits for a job prints the job's errors itself, so they are not logged again. Services have only the log.
 fn filter(words: &str, is_service: bool) -> String {
@@ -106,18 +106,18 @@ fn with_inner_crates(directive: &str) -> Vec<String> {
     inner.chain([directive.to_owned()]).collect()
 }
 
-/// Leaves out the span of the command. It names a level, because else every call of libraries asks all filters whether somebody wants to hear of it.
+/// Hides the command's span. The max level hint is needed: without it, every log call in a library would query all filters.
 fn for_people() -> FilterFn {
     let is_wanted = |metadata: &Metadata<'_>| !(metadata.is_span() && metadata.name() == COMMAND);
     filter_fn(is_wanted as fn(&Metadata<'_>) -> bool).with_max_level_hint(LevelFilter::TRACE)
 }
 
-/// Whether a filter is only the name of a module. Somebody may have misspelt a level, and then nothing else is logged, not even warnings.
+/// Whether a filter is only a module name. It may be a misspelt level, which would silence everything else, even warnings.
 fn names_a_module(words: &str) -> bool {
     words.parse::<LevelFilter>().is_err() && !words.contains(['=', ',', '[']) && !words.starts_with("tresor")
 }
 
-/// What must end before the process does.
+/// The span exporter, which must finish before the process exits.
 #[derive(Default)]
 pub(crate) struct Logging {
     exporting: Option<Exporting>,
@@ -131,7 +131,7 @@ impl Logging {
     }
 }
 
-/// Starts logging. If spans are exported, they name `service`, or the command.
+/// Starts logging. Exported spans have the service name `service`, or else `tresor`.
 pub(crate) fn start(
     words: &str,
     format: LogFormat,
@@ -169,13 +169,13 @@ pub(crate) fn start(
     Ok(Logging { exporting })
 }
 
-/// The span of a command. All its calls belong to one trace: that of the program that started it, if there is one.
+/// The span of a command. All its calls share one trace, which is the parent process's trace if there is one.
 pub(crate) fn command(verb: &str) -> Span {
     let span = tracing::info_span!("command", verb, trace = tracing::field::Empty);
     let given = std::env::var(PARENT).ok().and_then(|text| text.parse().ok());
     match given {
         Some(parent) => trace::adopt(&span, &parent),
-        // The exporter draws the ids.
+        // The exporter has generated the ids.
         None if trace::of(&span).is_some() => {}
         None => trace::adopt(&span, &Traceparent::new(random_bytes())),
     }

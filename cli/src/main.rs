@@ -1,8 +1,8 @@
-//! The program `tresor`. All of it is in the library of this crate: a compiler can begin with a library before the crates under it are done.
+//! The program `tresor`. All code is in this crate's library, because a library can start compiling before its dependencies finish.
 
 use std::process::ExitCode;
 
-/// One thread often frees packs and buffers that another thread allocated. The allocator of the C library keeps such memory for itself.
+/// One thread often frees packs and buffers that another thread allocated. The C library's allocator does not release such memory.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -20,11 +20,10 @@ use crate::logging::{self, Logging};
 use crate::screen::{Answer, Screen};
 use crate::verb;
 
-/// Threads for reads, writes, hashing and compression. Each keeps its own buffers between calls, so their number limits
-/// the memory. Far fewer keep all cores and a disk busy.
+/// Threads for I/O, hashing and compression. Each keeps its buffers, so this bounds memory. Far fewer saturate all cores and a disk.
 const BLOCKING_THREADS: usize = 16;
 
-/// How long the end of the process waits for threads that are stuck in a system call.
+/// How long shutdown waits for threads that are stuck in a system call.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
@@ -40,7 +39,7 @@ struct ErrorParts<'a> {
     exit_code: u8,
 }
 
-/// Does what the command line of this process asks for.
+/// Runs the command line of this process.
 pub fn run() -> ExitCode {
     let parsed = Cli::command().try_get_matches().and_then(|matches| {
         let word = matches.subcommand_name().unwrap_or_default().to_owned();
@@ -87,7 +86,7 @@ fn prepare(cli: &Cli, screen: &Screen) -> Result<(App, Logging), CliError> {
         FileConfig::default()
     } else {
         match FileConfig::load(&home.value) {
-            // The person may make the bundle because of this error. The bundle contains it, too.
+            // This error may be the reason for the support bundle, which also records it.
             Err(error) if matches!(cli.verb, Verb::SupportBundle(_)) => {
                 screen.say(&format!("warning: {}", error.chain()));
                 FileConfig::default()
@@ -103,15 +102,15 @@ fn prepare(cli: &Cli, screen: &Screen) -> Result<(App, Logging), CliError> {
 }
 
 fn start(app: &App, verb: Verb, word: &str) -> Result<Answer, CliError> {
-    // With huge pages, the kernel clears memory at the start of every thread's heap that nobody fills. That costs a
-    // third of the memory, and a twentieth of the time of a first backup. An older kernel only refuses this call.
+    // With huge pages, the kernel zeroes unused memory at the start of every thread's heap. That costs a third of the memory,
+    // and a twentieth of the time of a first backup. An older kernel rejects this call, which is harmless.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(BLOCKING_THREADS)
         .enable_all()
         .build()
         .map_err(CliError::file("start", "threads"))?;
-    // A service runs until somebody stops it, so its log lines share no span.
+    // A service runs indefinitely, so its log lines share no span.
     let span = match verb.service() {
         Some(_) => Span::none(),
         None => logging::command(word),
@@ -145,7 +144,7 @@ fn fail(error: &CliError, vault: &str, screen: &Screen) -> Answer {
 /// Handles a command line that is wrong, or that asks for help or the version.
 fn refuse(error: &clap::Error) -> ExitCode {
     let asked = !error.use_stderr();
-    // If the reader has gone, it has read enough.
+    // Ignore a closed pipe.
     let _ = error.print();
     if asked {
         return ExitCode::SUCCESS;
@@ -189,7 +188,7 @@ fn equivalent(error: &clap::Error) -> Option<&'static str> {
     })
 }
 
-/// Cuts words that no real name or path is as long as. An error repeats what somebody typed, however long that was.
+/// Truncates words longer than any real name or path. Errors echo user input, which can have any length.
 fn shortened(text: &str) -> String {
     const WORD_MAX: usize = 400;
     let words = text.split(' ').map(|word| match word.char_indices().nth(WORD_MAX) {

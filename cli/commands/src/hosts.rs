@@ -1,4 +1,4 @@
-//! Chooses the host if the person named none: this one, if a worker runs on it.
+//! Chooses the host if the user named none: the local host, if a worker runs on it.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ pub(crate) async fn this_host(cluster: &Cluster) -> Result<String, CliError> {
         .workers(ListWorkersRequest::default(), None)
         .await
         .doing(|| String::from("could not list the hosts with workers"))?;
-    // The only worker of a home's node runs on this machine, even if the machine has another name now.
+    // A standalone node's only worker is local, even if the host has been renamed.
     if cluster.is_of_home()
         && let [worker] = &workers.rows[..]
     {
@@ -63,7 +63,7 @@ pub(crate) async fn settle_path(cluster: &Cluster, placed: Placed<String>) -> Re
     }
 }
 
-/// A path of this host as the worker needs it, which runs in another folder.
+/// Makes a local path absolute, because the worker has another working directory.
 fn here(path: &Path) -> PathBuf {
     if path.to_string_lossy().contains("://") {
         return path.to_owned();

@@ -1,4 +1,4 @@
-//! Reads what a cluster wrote into a vault's newest catalogue. This needs no coordinator.
+//! Reads the cluster state from a vault's newest catalogue, without a coordinator.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,20 @@ use tresor_vocabulary::ids::PointId;
 #[derive(Debug, Default)]
 pub struct Left {
     pub cluster: String,
-    /// The time of that knowledge, RFC 3339.
+    /// The time of that state, RFC 3339.
     pub time: String,
     pub policies: Vec<String>,
     pub items: u64,
-    /// Number of points, including hidden ones.
+    /// Number of points, including soft-deleted ones.
     pub points: u64,
-    /// Held points, with the reasons.
+    /// Points under legal hold, with the reasons.
     holds: BTreeMap<PointId, String>,
     /// Whether everything fitted into the catalogue.
     pub is_whole: bool,
 }
 
 impl Left {
-    /// Reads the cluster's part of a catalogue. None if no cluster wrote it, or if it cannot be read. Then the log has a warning, and the command goes on.
+    /// Decodes the cluster's part of a catalogue. None if no cluster wrote one. An unreadable part logs a warning and also gives None.
     pub fn read(words: &[u8]) -> Option<Self> {
         if words.is_empty() {
             return None;

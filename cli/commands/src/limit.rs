@@ -111,7 +111,7 @@ fn subject(of: &str, name: &str) -> Result<LimitSubject, CliError> {
     Ok(subject)
 }
 
-/// The command's own limits, for its job. None if it has none.
+/// The command's `--limit-*` options as a rule for its job. None if there are none.
 pub fn own_rule(own: OwnLimitArgs) -> Option<LimitRule> {
     let rule = LimitRule {
         upload: own.limit_upload,
@@ -121,7 +121,7 @@ pub fn own_rule(own: OwnLimitArgs) -> Option<LimitRule> {
     Some(rule).filter(|rule| *rule != LimitRule::default())
 }
 
-/// The command's own limits, for work that this process does itself.
+/// The command's `--limit-*` options as rates for in-process work.
 pub(crate) fn own_rates(own: OwnLimitArgs) -> Rates {
     Rates {
         upload: own.limit_upload,

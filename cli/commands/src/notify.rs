@@ -20,7 +20,7 @@ use crate::screen::Answer;
 /// Longest secret on standard input, in bytes.
 const SECRET_MAX: u64 = 4096;
 
-/// How the program shows a channel. It contains no secrets.
+/// Output format of a channel. It contains no secrets.
 #[derive(Debug, Serialize)]
 struct ChannelShown {
     name: String,
@@ -130,7 +130,7 @@ fn secret(path: &Path) -> Result<Zeroizing<String>, CliError> {
     Ok(Zeroizing::new(line.to_owned()))
 }
 
-/// The URL as typed, or from the file or standard input that the person named.
+/// The URL as typed, or read from `@FILE` or standard input (`-`).
 fn url(typed: &str, is_always_secret: bool) -> Result<Zeroizing<String>, CliError> {
     match typed.strip_prefix('@') {
         Some(path) => secret(Path::new(path)),

@@ -1,4 +1,4 @@
-//! Reads places of disks in a cluster: `HOST:PATH`. Pure.
+//! Parses disk locations in a cluster: `HOST:PATH`. Pure.
 
 use std::path::Path;
 
@@ -12,12 +12,12 @@ use crate::error::CliError;
 /// Disks, and the one host that has them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placed<T> {
-    /// None if the person named no host.
+    /// None if the user named no host.
     pub host: Option<String>,
     pub there: T,
 }
 
-/// Splits `HOST:PATH`. The text before the first `:` is a host if it can be a host's name and a path follows. A URL has no host here.
+/// Splits `HOST:PATH`. The text before the first `:` is a host if it is a valid host name and a path follows. URLs are not split.
 pub(crate) fn parse_place(text: &str) -> Result<Placed<String>, CliError> {
     let placed = |host: Option<&str>, path: &str| Placed {
         host: host.map(str::to_owned),
@@ -104,8 +104,8 @@ pub fn wire_disks(disks: &[NamedDisk], formats: &FormatArgs) -> Result<Vec<Admin
     disks.iter().map(disk).collect()
 }
 
-/// Writes into an item the formats that the endings `.avhdx`, `.avhd` and `.vdi` tell. ◆ A disk that the item has as a raw one stays so: earlier versions stored such files as
-/// they were.
+/// Sets disk formats from the extensions `.avhdx`, `.avhd` and `.vdi`.
+/// ◆ A disk that the item already has as raw stays raw, because earlier versions stored such files unconverted.
 pub fn name_formats(disks: &mut [AdminDisk], known: Option<&ItemSpec>) {
     let told = |disk: &AdminDisk| DiskFormat::of_new_disk(Path::new(&disk.path)).filter(|_| disk.format.is_empty());
     let is_raw = |disk: &AdminDisk| {
@@ -115,7 +115,7 @@ pub fn name_formats(disks: &mut [AdminDisk], known: Option<&ItemSpec>) {
             == DiskFormat::Raw
     };
     for disk in disks {
-        // An item that was found in its vault has no disks, so nobody knows how they were read.
+        // An item that was recovered from its vault has no disks, so their former formats are unknown.
         let stays = |known: &ItemSpec| {
             known.disks.is_empty() || known.disks.iter().any(|old| old.name == disk.name && is_raw(old))
         };

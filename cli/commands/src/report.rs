@@ -1,4 +1,4 @@
-//! `tresor report …`. This module collects rows, and `tresor_console::report` sums them up and draws them.
+//! `tresor report …`. This module collects rows, and `tresor_console::report` aggregates and renders them.
 
 use std::path::{Path, PathBuf};
 
@@ -22,9 +22,9 @@ use crate::human;
 use crate::metrics;
 use crate::screen::Answer;
 
-/// How many rows of a table a person gets.
+/// Default row limit of a table in interactive output.
 const ROWS_FOR_PEOPLE: usize = 50;
-/// The state of an item if nobody here knows its schedule.
+/// The state of an item whose schedule is unknown here.
 const NO_SCHEDULE: &str = "no schedule";
 
 pub async fn run(app: &App, verb: ReportVerb) -> Result<Answer, CliError> {
@@ -35,7 +35,7 @@ pub async fn run(app: &App, verb: ReportVerb) -> Result<Answer, CliError> {
     }
 }
 
-/// What every report needs before it asks anybody.
+/// The parameters that all reports share.
 struct Asked {
     window: Window,
     format: ReportFormat,
@@ -96,7 +96,7 @@ struct Written<'a> {
     bytes: u64,
 }
 
-/// Draws a report, and prints it or writes its file.
+/// Renders a report, and prints it or writes it to its file.
 fn answer(
     app: &App,
     args: &ReportArgs,
@@ -183,14 +183,14 @@ async fn each_item(
     items.await
 }
 
-/// Reads the jobs that the report is about. If the cluster has forgotten some jobs of the window, the report gets a note.
+/// Reads the report's jobs. Adds a note if the cluster has already dropped some jobs of the window.
 async fn each_job(cluster: &Cluster, head: &mut Head, take: impl FnMut(v1::Job)) -> Result<(), ClusterError> {
     let request = ListJobsRequest {
         vault: head.vault.clone().unwrap_or_default(),
         ..ListJobsRequest::default()
     };
     cluster.each_job(request, take).await?;
-    // Ask this after reading all jobs, because each job that ended meanwhile may have replaced an old one.
+    // Ask after reading all jobs, because each job that ended meanwhile may have evicted an old one.
     let request = ListJobsRequest {
         page_size: 1,
         ..ListJobsRequest::default()
@@ -204,7 +204,7 @@ async fn each_job(cluster: &Cluster, head: &mut Head, take: impl FnMut(v1::Job))
     Ok(())
 }
 
-/// Whether the node knows the vault in question. It knows nothing about a vault that it does not manage yet.
+/// Whether the node manages the report's vault. It knows nothing about an unmanaged vault.
 fn is_held(known: &[v1::Vault], head: &Head) -> bool {
     let is_known = |name: &String| known.iter().any(|vault| vault.name == *name);
     head.vault.as_ref().is_none_or(is_known)

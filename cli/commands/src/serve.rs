@@ -22,26 +22,26 @@ use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
 
-/// How often to look whether a worker serves.
+/// Poll interval while waiting for a worker's export.
 const LOOK: Duration = Duration::from_millis(500);
-/// How often to look whether somebody has cancelled the job of this process.
+/// Poll interval for cancellation of this process's job.
 const LOOK_FOR_END: Duration = Duration::from_secs(10);
-/// The word for a port with TLS.
+/// The `--listen` value that selects a TLS port.
 const TLS: &str = "tls";
 
 #[derive(Serialize)]
 struct ServeShown {
     point: String,
     item: Option<String>,
-    /// What keeps the point. None: nothing does.
+    /// The job that protects the point from deletion, if any.
     job: Option<u64>,
-    /// None: this process serves.
+    /// None if this process serves the disks.
     worker: Option<String>,
     disks: Vec<ServedShown>,
 }
 
 impl ServeShown {
-    /// Nothing but addresses, for scripts.
+    /// Only the addresses, for scripts.
     fn text(&self) -> String {
         let addresses = self.disks.iter().map(|disk| human::plain(&disk.address));
         addresses.collect::<Vec<_>>().join("\n")
@@ -55,7 +55,7 @@ pub async fn run(app: &App, args: &ServeArgs) -> Result<Answer, CliError> {
     }
 }
 
-/// Has a worker serve, and answers as soon as it does.
+/// Starts an export on a worker, and returns as soon as it is ready.
 async fn by_worker(app: &App, cluster: &Cluster, args: &ServeArgs) -> Result<Answer, CliError> {
     let doing = || format!("could not serve {}", human::plain(&args.point));
     let host = match &args.worker {
@@ -85,7 +85,7 @@ async fn by_worker(app: &App, cluster: &Cluster, args: &ServeArgs) -> Result<Ans
     Ok(app.screen.answer(&shown, || shown.text()))
 }
 
-/// Waits until the job's disks can be read. Cancels it if this command is interrupted before.
+/// Waits until the job's disks are exported. Cancels the job if this command is interrupted first.
 async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, CliError> {
     let (_signals, cancel) = app.signals()?;
     let mut told = 0;
@@ -109,7 +109,7 @@ async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, CliErro
     Ok(job)
 }
 
-/// Serves until somebody interrupts this process, or cancels the job that keeps the point.
+/// Serves until this process is interrupted, or until the job that pins the point is cancelled.
 async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Answer, CliError> {
     app.refuse(args.worker.is_some(), "--worker")?;
     if args.listen.as_deref() == Some(TLS) {
@@ -153,13 +153,13 @@ async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Ans
         }
     };
     if let (Some(node), Some(job)) = (node, &job) {
-        // The next process that runs the node ends it otherwise.
+        // If this fails, the next process that runs the node ends the job.
         let _ = node.cancel_job(job.id).await;
     }
     ended.map(|()| Answer::text(String::new()))
 }
 
-/// Starts the job that keeps a point as long as this process serves it. None: there is no node that could give the point up, or it does not answer.
+/// Starts the job that pins a point while this process serves it. None if there is no node that could delete it, or the node fails.
 async fn keep(app: &App, node: Option<&Cluster>, point: &Manifest) -> Option<Job> {
     let node = node?;
     let asked = async {
@@ -176,7 +176,7 @@ async fn keep(app: &App, node: Option<&Cluster>, point: &Manifest) -> Option<Job
             Some(job)
         }
         Err(error) => {
-            // Whoever needs a disk now must not wait for a log that can be mended later.
+            // Serve anyway: an urgent recovery must not wait for a repair of the node's log.
             app.screen.say(&format!(
                 "warning: the point may be given up while it is served: {}",
                 error.chain()
@@ -186,7 +186,7 @@ async fn keep(app: &App, node: Option<&Cluster>, point: &Manifest) -> Option<Job
     }
 }
 
-/// Waits until somebody has cancelled the job. A node that does not answer has cancelled nothing.
+/// Waits until the job is cancelled. An unreachable node does not count as a cancellation.
 async fn cancelled(node: Option<&Cluster>, job: Option<&Job>) {
     let (Some(node), Some(job)) = (node, job) else {
         return std::future::pending().await;

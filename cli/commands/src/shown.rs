@@ -1,4 +1,4 @@
-//! Helpers to show a cluster's answers. An empty text on the wire means a missing one, which is null in `--json`.
+//! Helpers to print a cluster's responses. An empty string on the wire means a missing value, which is null in `--json`.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub fn labels(labels: &BTreeMap<String, String>) -> String {
     texts.join(",")
 }
 
-/// A disk that clients can read, and where.
+/// An exported disk and its address.
 #[derive(Debug, Serialize)]
 pub(crate) struct ServedShown {
     pub name: String,
@@ -44,7 +44,7 @@ impl From<Served> for ServedShown {
     }
 }
 
-/// How a worker read a disk of a machine, in brackets after other words. Empty for other disks.
+/// A suffix that says whether a VM's disk was read incrementally or in full, and why. Empty for other disks.
 pub fn how_read(read: Option<&str>) -> String {
     match read {
         None => String::new(),

@@ -12,7 +12,7 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    /// An empty archive. Its files are in a folder with this name.
+    /// Creates an empty archive whose files go into the directory `folder`.
     pub(crate) fn new(folder: &str, made: i64) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -21,7 +21,7 @@ impl Archive {
         }
     }
 
-    /// Adds a file that only its owner can read. Unusual characters in the name become `_`, so the file stays in the folder.
+    /// Adds a file that only its owner can read. Unusual characters in the name become `_`, so the file cannot escape the directory.
     pub(crate) fn add(&mut self, name: &str, contents: &[u8]) {
         let plain = |c: char| {
             if c.is_ascii_alphanumeric() || "-_./".contains(c) {

@@ -5,13 +5,11 @@
 
 use std::collections::BTreeSet;
 
-/// The text that replaces a secret.
 const GONE: &str = "[secret]";
 /// The shortest text to replace everywhere. Shorter ones are parts of many words, and too short for a secret.
 const SECRET_MIN: usize = 6;
-/// The first characters of our tokens.
 const TOKENS: [&str; 2] = ["tresor_api_", "tresor_join_"];
-/// Names with secret values, in small letters. A longer name may end in one of them.
+/// Names with secret values, in lowercase. They also match as the suffix of a longer name.
 const NAMES: [&str; 12] = [
     "password",
     "passphrase",
@@ -33,7 +31,7 @@ const PEM_LINE: &str = "-----";
 
 #[derive(Default)]
 pub(crate) struct Guard {
-    /// The longest come first, so that a shorter secret cuts no longer one apart.
+    /// Longest first, so that replacing a short secret cannot split a longer one.
     known: BTreeSet<(std::cmp::Reverse<usize>, String)>,
 }
 
@@ -45,7 +43,7 @@ pub(crate) fn is_telling(variable: &str) -> bool {
 }
 
 impl Guard {
-    /// Adds a secret in three forms: unchanged, as JSON writes it, and with percent codes.
+    /// Adds a secret in three forms: verbatim, JSON-escaped and percent-encoded.
     pub(crate) fn know(&mut self, secret: &str) {
         let secret = secret.trim();
         if secret.len() < SECRET_MIN {
@@ -105,7 +103,7 @@ fn without_private_keys(text: &str) -> String {
             .is_some_and(|kind| kind.contains("PRIVATE"));
         let end = match end {
             Some(end) => end,
-            // The end of the key is missing, so replace everything up to the end of the text.
+            // The key is truncated, so redact everything up to the end of the text.
             None if is_key => from.len(),
             None => PEM.0.len(),
         };
@@ -167,7 +165,7 @@ fn is_guarded(name: &str) -> bool {
     NAMES.iter().any(|guarded| name.ends_with(guarded))
 }
 
-/// The word without its secrets. Also says whether the next word is the value of this one.
+/// Redacts one word. The flag says that the next word is a secret value.
 fn clean_word(word: &str) -> (String, bool) {
     if let Some(at) = TOKENS.iter().filter_map(|token| word.find(token)).min() {
         return (format!("{}{GONE}", &word[..at]), false);

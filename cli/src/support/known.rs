@@ -1,4 +1,4 @@
-//! Collects the names that an anonymous bundle must not contain, from the cluster, the home and the machine.
+//! Collects the names that an anonymous bundle must not contain, from the cluster, the home and the host.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ use crate::error::{CliError, Doing as _};
 /// The file in the home with the key for pseudonyms.
 const NAMES_KEY: &str = "support-names.key";
 
-/// The names of the cluster and of this machine. Also says whether they are complete enough to put logs into the bundle.
+/// The names from the cluster and this host. The flag says whether they are complete enough to include logs in the bundle.
 pub(crate) async fn known_names(
     app: &App,
     cluster: Option<&Cluster>,
@@ -79,7 +79,7 @@ async fn names_of(cluster: &Cluster, names: &mut Names) -> Result<(), ClusterErr
         names.know("host", &spec.host);
         for disk in &spec.disks {
             names.know("disk", &disk.name);
-            // Whole paths are replaced already. But errors also name a file without its folder.
+            // Whole paths are replaced already. But errors also name a file without its directory.
             names.know("path", disk.path.rsplit('/').next().unwrap_or_default());
         }
         for value in spec.labels.values().chain(spec.worker_labels.values()) {
@@ -89,7 +89,7 @@ async fn names_of(cluster: &Cluster, names: &mut Names) -> Result<(), ClusterErr
     items.await
 }
 
-/// The key for pseudonyms. The first use makes it.
+/// Loads the key for pseudonyms, and creates it on first use.
 fn names_key(home: &Path) -> Result<[u8; 32], CliError> {
     let path = home.join(NAMES_KEY);
     let doing = || format!("could not read {}", path.display());

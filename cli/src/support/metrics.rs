@@ -12,12 +12,10 @@ use crate::args::{METRICS_PORT, SupportBundleArgs};
 
 /// Largest page of metrics: a coordinator with series for 10,000 items has some 20 MB.
 const METRICS_MAX: u64 = 24 << 20;
-/// How long to wait for a page of metrics.
 const METRICS_TIME: Duration = Duration::from_secs(5);
-/// The default address of a coordinator's metrics.
 const COORDINATOR_METRICS_PORT: u16 = 7421;
 
-/// Adds the metrics of this machine's processes at their default addresses, and those of the named addresses.
+/// Scrapes the default metrics addresses of this host and the addresses in `--metrics-of`.
 pub(crate) async fn metrics(app: &App, args: &SupportBundleArgs, bundle: &mut Bundle) {
     let here = [METRICS_PORT, COORDINATOR_METRICS_PORT].map(|port| (format!("127.0.0.1:{port}"), false));
     let named = args.metrics_of.iter().map(|address| (address.clone(), true));
@@ -42,7 +40,7 @@ pub(crate) async fn metrics(app: &App, args: &SupportBundleArgs, bundle: &mut Bu
     }
 }
 
-/// One page as text, without the metrics of other programs. Another program may use the address.
+/// Fetches one metrics page. Rejects a page without Tresor's metrics, because another program may use the address.
 async fn scrape(address: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\nAccept: text/plain\r\n\r\n");

@@ -1,8 +1,7 @@
 //! Puts together a support bundle. Pure: it takes texts, and returns an archive.
 //!
-//! Callers put no secrets in. Settings only name files, and nobody asks for tokens or keys. As a second protection,
-//! [`guard`] removes all secrets of this machine that the program knows, and everything that looks like one. [`names`]
-//! replaces names by pseudonyms if the reader must not see them.
+//! Callers pass no secrets: settings only name files, and no call requests tokens or keys. As a second defence, [`guard`] redacts this
+//! host's known secrets and everything that looks like one. [`names`] replaces names by pseudonyms in an anonymous bundle.
 
 pub(crate) mod archive;
 pub(crate) mod guard;
@@ -21,7 +20,7 @@ use names::Names;
 
 use crate::error::CliError;
 
-/// Longest file, in bytes. Of a longer one the bundle has the end, because that is the newest part of a log.
+/// Maximum file size. A longer file keeps its end, which is the newest part of a log.
 const FILE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -46,7 +45,7 @@ pub(crate) struct Bundle {
 }
 
 impl Bundle {
-    /// An empty bundle. Its files are in a folder with this name.
+    /// Creates an empty bundle whose files go into the directory `folder`.
     pub(crate) fn new(folder: &str, made: i64, guard: Guard, names: Option<Names>) -> Self {
         Self {
             guard,
@@ -102,7 +101,7 @@ impl Bundle {
                 let old = std::mem::take(fields);
                 for (key, mut value) in old {
                     self.clean_strings(&mut value);
-                    // We chose the keys, except those in the tables of stores.
+                    // Keys are Tresor's own field names, except for the URLs in the store tables.
                     let key = if key.contains("://") {
                         self.clean(&key)
                     } else {

@@ -1,16 +1,16 @@
 //! Pseudonyms for names. Pure.
 //!
-//! A pseudonym is a keyed hash of the name. With the key's file in the home, somebody can try names until one fits. The reader of a bundle
-//! cannot. Names are replaced if they are whole words, or stand between dots. Addresses, absolute paths and URLs are replaced everywhere.
+//! A pseudonym is a keyed hash of the name. The key file in the home allows testing candidate names, but a bundle's reader lacks that file.
+//! Names are replaced as whole words or between dots. Addresses, absolute paths and URLs are replaced everywhere.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use tresor_vocabulary::ids::hex;
 
-/// Digits of a pseudonym: enough to tell some thousand names apart.
+/// Hash bytes in a pseudonym: enough to tell a few thousand names apart.
 const BYTES: usize = 4;
-/// Words that are the same on many machines, and so reveal nothing.
+/// Names that many installations share, and that so reveal nothing.
 const PLAIN: [&str; 8] = [
     "main",
     "default",
@@ -29,7 +29,7 @@ pub(crate) struct Names {
     odd: Vec<(String, String)>,
 }
 
-/// How many names with blanks or other signs to search for one by one.
+/// Maximum number of names with spaces or punctuation. Each needs its own search.
 const ODD_MAX: usize = 2000;
 
 fn is_of_word(c: char) -> bool {
@@ -85,7 +85,7 @@ impl Names {
         out
     }
 
-    /// Replaces names in a text without blanks and quotes: a URL, a path, or words.
+    /// Replaces names in a text without spaces or quotes: a URL, a path, or words.
     fn chunk(&self, chunk: &str) -> String {
         if let Some((scheme, rest)) = chunk.split_once("://") {
             let from = scheme
@@ -158,14 +158,14 @@ impl Names {
         parts.join(".")
     }
 
-    /// The pseudonym. None for a name that reveals nothing.
+    /// The pseudonym of an address. None for loopback and unspecified addresses, which reveal nothing.
     fn address(&self, address: &IpAddr) -> Option<String> {
         let says_nothing = address.is_loopback() || address.is_unspecified();
         (!says_nothing).then(|| self.pseudonym("address", &address.to_string()))
     }
 }
 
-/// Whether a text that begins with a slash is a path. Otherwise it is one of our own words.
+/// Whether a text that begins with a slash is a file path, rather than a fixed string such as `/metrics`.
 fn is_path(text: &str) -> bool {
     let is_deep = text[1..].contains('/');
     is_deep && text[1..].starts_with(|c: char| c.is_alphanumeric() || matches!(c, '.' | '_' | '~'))

@@ -72,7 +72,7 @@ fn text(shown: &ConfigShown<'_>) -> String {
     let mut text = table.render();
     for (url, store) in shown.stores {
         text.push_str(&format!("\n\n[stores.{url:?}]\n"));
-        // The table was read from such a text, so writing it cannot fail.
+        // The table was parsed from TOML, so serializing it cannot fail.
         text.push_str(toml::to_string(store).unwrap_or_default().trim_end());
     }
     if !shown.logins.is_empty() {

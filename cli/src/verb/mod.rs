@@ -1,4 +1,4 @@
-//! Runs each verb: opens what it needs, calls the other crates, and words the answer.
+//! Runs each verb: opens what it needs, calls the other crates, and formats the output.
 
 mod backup;
 mod bootstrap;
@@ -34,7 +34,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
         return Err(CliError::usage("only `tresor vault create` takes several stores"));
     }
     match (Box::pin(bootstrap::enter(app, &verb)).await, &verb) {
-        // The person may make the bundle because the node fails.
+        // A failing node may be the reason for the support bundle.
         (Err(error), Verb::SupportBundle(_)) if !matches!(error, CliError::Interrupted) => {
             app.screen.say(&format!("warning: {}", error.chain()));
         }
@@ -51,7 +51,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
     }
     let is_interrupted = match &result {
         Err(CliError::Interrupted) => true,
-        // A full store is one more reason to free space.
+        // A full store is an exception: it is one more reason to run garbage collection.
         Err(error) if error.failure().code() != Code::Full => false,
         _ => is_backup && Box::pin(vault::do_due(app)).await,
     };
@@ -60,7 +60,7 @@ pub(crate) async fn run(app: &App, verb: Verb) -> Result<Answer, CliError> {
     let left = seat.leave(is_interrupted).await;
     let answer = result?;
     if let Err(error) = left {
-        // The command has done its work, and its caller must hear that.
+        // The command itself succeeded, so only warn.
         app.screen.say(&format!(
             "warning: the node of this home ended with an error: {}",
             error.chain()

@@ -1,7 +1,6 @@
 //! `tresor support-bundle`: one file with everything that helps to solve a problem, but without secrets.
 //!
-//! Each part is collected by itself, and the bundle lists missing ones. The program first reads the secrets of this
-//! machine, so that it can remove them from all texts.
+//! Each part is collected independently, and the bundle lists missing ones. The command first reads this host's secrets to redact them.
 
 use std::fs;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -41,24 +40,23 @@ use crate::verb::worker::WorkerShown;
 
 /// How many of the last failed jobs the bundle has.
 const FAILED_MAX: usize = 50;
-/// How many of them it explains. Each explanation is a call.
+/// How many of those jobs get an explanation. Each one costs a request.
 const EXPLAINED_MAX: usize = 20;
-/// How many files of the home it names.
+/// Maximum number of the home's files in the listing.
 const LISTED_MAX: usize = 5000;
-/// How many bytes of a log it keeps, from the end.
+/// How many bytes the bundle keeps from the end of a log.
 const LOG_MAX: u64 = 8 << 20;
 /// The group that may read the journal.
 const JOURNAL_GROUP: &str = "systemd-journal";
-/// How many lines of the journal it has.
 const JOURNAL_LINES: &str = "50000";
-/// How long another program may run. The journal of a busy day may have some hundred megabytes.
+/// Timeout for `journalctl`. A busy day's journal may have several hundred megabytes.
 const PROGRAM_TIME: Duration = Duration::from_secs(60);
-/// Longest file of the home to search for secrets.
+/// How many bytes of a secret file are read.
 const KEY_FILE_MAX: u64 = 64 << 10;
 /// Why an anonymous bundle has no logs. Their lines contain names of items and hosts.
 const NAMES_UNKNOWN: &str =
     "no cluster provided its names, so the program cannot replace them; without --anonymous the bundle contains them";
-/// The compression level. The bundle has texts, and is written only once.
+/// The zstd level. The bundle contains text, and is written only once.
 const LEVEL: i32 = 6;
 
 #[derive(Serialize)]
@@ -70,10 +68,7 @@ struct Made {
     missing: Vec<Missing>,
 }
 
-/// Makes a bundle.
-///
-/// # Errors
-/// If the file cannot be written. A missing part is no error.
+/// Writes a support bundle. A missing part is not an error.
 pub(crate) async fn run(app: &App, args: SupportBundleArgs) -> Result<Answer, CliError> {
     let day = app.now.to_zoned(TimeZone::UTC).strftime("%Y%m%d-%H%M%S").to_string();
     let folder = format!("tresor-support-{day}");
@@ -166,7 +161,7 @@ fn text(made: &Made) -> String {
     text
 }
 
-/// Collects the secrets of this machine: from the environment, from files that the settings name, and from the home.
+/// Collects this host's secrets: from the environment, from files that the settings name, and from the home.
 fn guard(app: &App, args: &SupportBundleArgs) -> Guard {
     let mut guard = Guard::default();
     for (name, value) in std::env::vars_os() {
@@ -201,7 +196,7 @@ fn guard(app: &App, args: &SupportBundleArgs) -> Guard {
         guard.know(id.unwrap_or_default());
         files.iter().for_each(|path| know_file(&mut guard, path));
     }
-    // The last two folders belong to processes of a cluster.
+    // The last two directories belong to cluster processes.
     for folder in ["keys", "clusters", "node", "coordinator", "worker"] {
         know_folder(&mut guard, &home.join(folder), 3);
     }
@@ -230,7 +225,7 @@ fn know_folder(guard: &mut Guard, folder: &Path, depth: usize) {
 }
 
 fn know_file(guard: &mut Guard, path: &Path) {
-    // A pipe or a terminal may never answer, and its data belong to another command.
+    // Reading a pipe or a terminal could block forever, or consume another command's input.
     if !fs::metadata(path).is_ok_and(|metadata| metadata.is_file()) {
         return;
     }
@@ -241,7 +236,7 @@ fn know_file(guard: &mut Guard, path: &Path) {
     }
     match std::str::from_utf8(&bytes) {
         Ok(text) => guard.know_file(text),
-        // Somebody may have written these bytes as hexadecimal digits.
+        // A binary secret may appear in logs as hexadecimal digits.
         Err(_) => guard.know(&hex(&bytes)),
     }
 }
@@ -291,7 +286,7 @@ fn this_machine(app: &App, bundle: &mut Bundle) {
     }
 }
 
-/// The processor's features that decide how fast it computes.
+/// The CPU flags that affect performance.
 fn known_flags(flags: &str) -> Vec<String> {
     let telling = [
         "aes",
@@ -425,8 +420,8 @@ fn home(app: &App, bundle: &mut Bundle) {
     }
 }
 
-/// Explains why there is no journal. The services' user may not read it, because the journal contains more than a
-/// service should see. So the person who makes the bundle can add the group.
+/// Explains why the journal is missing. The service user has no access, because the journal holds more than a service should see.
+/// The hint shows how to add the group for this one command.
 fn no_journal(said: &str) -> String {
     let said = said.trim();
     if said.contains("insufficient permissions") {

@@ -28,12 +28,12 @@ struct Got {
     to: String,
     files: u64,
     bytes: u64,
-    /// What the files have at the point, and could not get here.
+    /// The kinds of files and metadata that could not be restored on this host.
     lacking: Vec<&'static str>,
     elapsed_ms: u64,
 }
 
-/// Shows how much has come.
+/// Reports the archive's progress in bytes.
 fn watched(screen: &Screen, name: &str, archive: Archived) -> Archived {
     let (bar, mut bytes) = (screen.follow(name), 0);
     let watched = archive.inspect_ok(move |piece| {
@@ -64,7 +64,7 @@ pub(super) async fn get(app: &App, args: &FilesGetArgs) -> Result<Answer, CliErr
             .measured_archive(&tree, &path)
             .await
             .inspect_err(|_| note_locked(app, &open.volumes))?;
-        // A file that is replaced makes room for others.
+        // Overwriting frees the space of the replaced files, so skip the free space check.
         if !args.overwrite {
             check_room(&to, need).await?;
         }
@@ -105,20 +105,20 @@ fn text(shown: &Got) -> String {
     ))
 }
 
-/// What `--dry-run` says.
+/// The output of `--dry-run`.
 #[derive(Serialize)]
 struct Planned {
     point: String,
     item: String,
     time: String,
     path: String,
-    /// Where the file or folder would be.
+    /// The target path of the file or directory.
     to: String,
     dry_run: bool,
-    /// What it takes on a disk.
+    /// Allocated size on disk.
     bytes: u64,
     exists: bool,
-    /// Why it would not begin.
+    /// Why the restore would be refused.
     refused: Option<String>,
     hint: Option<String>,
 }
@@ -128,13 +128,13 @@ async fn plan(app: &App, args: &FilesGetArgs, path: &GuestPath, to: &Path) -> Re
     let tree = tree(args.tree.disk.as_deref());
     let measuring = async {
         let measured = open.reader.measured_archive(&tree, path).await;
-        // Nobody reads the archive, so it ends here.
+        // Dropping the unread archive ends its stream.
         let (bytes, _) = measured.inspect_err(|_| note_locked(app, &open.volumes))?;
         Ok::<_, CliError>(bytes)
     };
     let measured = Box::pin(unless_interrupted(measuring)).await;
     let bytes = measured.doing(|| format!("could not measure {path} of {}", point.name()))?;
-    // A whole tree has no name of its own.
+    // The root of a tree has no name.
     let (place, exists) = match path.name().is_empty() {
         true => (to.to_owned(), false),
         false => {
@@ -187,7 +187,7 @@ fn planned_text(shown: &Planned) -> String {
     text
 }
 
-/// Notes in the audit trail of this home that files are restored. In a cluster the worker does that.
+/// Records a file-level restore in the home's audit trail. In a cluster the worker records it.
 async fn note(app: &App, point: &str, to: &Path) {
     let Some(node) = app.node_of_home() else { return };
     let request = NoteRestoreRequest {
@@ -221,10 +221,10 @@ pub(super) async fn tar(app: &App, args: &FilesTarArgs) -> Result<Answer, CliErr
             .inspect_err(|_| note_locked(app, &open.volumes))?;
         let mut archive = watched(&app.screen, &point.item, archive);
         while let Some(piece) = archive.try_next().await? {
-            // Whoever reads may be slow, and must not keep others waiting.
+            // A slow reader of standard output must not block the async runtime.
             let written = tokio::task::spawn_blocking(move || io::stdout().lock().write_all(&piece)).await;
             match written.unwrap_or_else(|error| Err(io::Error::other(error))) {
-                // It has read enough.
+                // The reader has closed the pipe, which is not an error.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 written => written.map_err(CliError::file("write to", "standard output"))?,
             }

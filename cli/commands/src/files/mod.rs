@@ -1,6 +1,6 @@
-//! `tresor files …`: single files of recovery points.
+//! `tresor files …`: file-level restore.
 //!
-//! In a home this process reads them (`source`). In a cluster a worker does, and hands them over to this process (`cluster`).
+//! In standalone mode this process reads the files (`source`). In a cluster a worker streams them to this process (`cluster`).
 
 mod cluster;
 mod find;
@@ -35,7 +35,7 @@ pub async fn run(app: &App, verb: FilesVerb) -> Result<Answer, CliError> {
     }
 }
 
-/// Works until it is done or a signal comes. Whatever the work has made for itself is removed then.
+/// Runs `work` until it completes or a signal arrives. Dropping the work removes its temporary resources.
 async fn unless_interrupted<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let mut signals = Interrupts::listen()?;
     tokio::select! {
@@ -52,7 +52,7 @@ fn tree(disk: Option<&str>) -> Tree {
     disk.map_or(Tree::Machine, |disk| Tree::Volume(disk.to_owned()))
 }
 
-/// Opens a point, and tells the person what may be missing there.
+/// Opens a point, and warns if some of its files may be missing.
 async fn open(app: &App, point: &str, args: &OpenFilesArgs) -> Result<(Point, Open), CliError> {
     let passphrases = passphrases(&args.passphrase_files)?;
     let source = Source::new(app, args).await?;
@@ -66,7 +66,7 @@ async fn open(app: &App, point: &str, args: &OpenFilesArgs) -> Result<(Point, Op
     Ok((point, open))
 }
 
-/// What helps if a file is missing: it may be on a disk that was not opened.
+/// Warns about locked volumes, because a missing file may be on one of them.
 fn note_locked(app: &App, volumes: &[Volume]) {
     for volume in volumes.iter().filter(|volume| volume.is_locked) {
         if let Some(problem) = &volume.problem {
@@ -95,7 +95,7 @@ struct Listed {
     item: String,
     time: String,
     files: Vec<FileShown>,
-    /// Whether all of it could be read.
+    /// False if an error cut the listing short.
     complete: bool,
 }
 
@@ -114,7 +114,7 @@ async fn ls(app: &App, args: &FilesLsArgs) -> Result<Answer, CliError> {
     };
     let listed = Box::pin(unless_interrupted(listing)).await;
     let complete = match listed {
-        // What could be read is of use.
+        // A partial listing is still useful.
         Err(error) if !files.is_empty() && !matches!(error, CliError::Interrupted) => {
             app.screen.say(&format!("error: {}", error.chain()));
             false

@@ -1,4 +1,4 @@
-//! Files and file systems in answers.
+//! Output formats for files and file systems.
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -7,7 +7,7 @@ use tresor_worker::guest_files::{Entry, FileKind, Volume};
 
 use crate::human::{self, Table};
 
-/// A file. Bytes of its path that are no text are written as `\xNN`, and a backslash as `\\`.
+/// A file. In its path, bytes that are not valid text appear as `\xNN`, and a backslash as `\\`.
 #[derive(Serialize)]
 pub(super) struct FileShown {
     pub(super) path: String,
@@ -20,11 +20,11 @@ pub(super) struct FileShown {
     group: u32,
     links: u64,
     pub(super) size: u64,
-    /// What it takes on its disk.
+    /// Allocated size on disk, in bytes.
     allocated: u64,
-    /// None if no calendar has such a time.
+    /// None if the timestamp is out of range.
     pub(super) modified: Option<String>,
-    /// Where a link leads.
+    /// The target of a symbolic link.
     target: Option<String>,
 }
 
@@ -49,14 +49,13 @@ impl From<&Entry> for FileShown {
 }
 
 impl FileShown {
-    /// A time to the second.
+    /// The modification time, to the second.
     pub(super) fn time(&self) -> String {
         let time = self.modified.as_deref().and_then(|time| time.parse().ok());
         time.map(human::time).unwrap_or_default()
     }
 }
 
-/// Files of a folder.
 pub(super) fn files_table(files: &[FileShown]) -> String {
     if files.is_empty() {
         return String::from("no files");
@@ -78,16 +77,16 @@ pub(super) fn files_table(files: &[FileShown]) -> String {
     table.render()
 }
 
-/// A file system, or something else on a disk that may have files.
+/// A file system, or another volume that may contain files.
 #[derive(Serialize)]
 pub(super) struct VolumeShown {
-    /// For `--disk`.
+    /// The value to pass to `--disk`.
     name: String,
     format: String,
     label: Option<String>,
     mounted: Vec<String>,
     locked: bool,
-    /// Why nothing can be read there.
+    /// Why the volume is unreadable.
     problem: Option<String>,
 }
 
@@ -104,7 +103,6 @@ impl From<Volume> for VolumeShown {
     }
 }
 
-/// File systems of a point.
 pub(super) fn volumes_table(volumes: &[VolumeShown]) -> String {
     if volumes.is_empty() {
         return String::from("no file systems");

@@ -1,4 +1,4 @@
-//! The points whose files a command reads, and how it opens them.
+//! Resolves and opens recovery points for file-level restore.
 
 use std::path::PathBuf;
 
@@ -22,7 +22,7 @@ use crate::human;
 use crate::point::named_point;
 use crate::resolve::find_item;
 
-/// The passphrases in these files: the first line of each.
+/// Reads one passphrase from the first line of each file.
 pub(super) fn passphrases(files: &[PathBuf]) -> Result<Passphrases, CliError> {
     let first_line = |path: &PathBuf| {
         let bytes = read_bytes(path)?;
@@ -32,7 +32,6 @@ pub(super) fn passphrases(files: &[PathBuf]) -> Result<Passphrases, CliError> {
     files.iter().map(first_line).collect()
 }
 
-/// A recovery point.
 pub(super) struct Point {
     pub(super) id: String,
     pub(super) item: String,
@@ -41,12 +40,12 @@ pub(super) struct Point {
 }
 
 impl Point {
-    /// When it was made. One whose time cannot be read is older than all others.
+    /// The creation time. An unparsable time sorts before all others.
     pub(super) fn made(&self) -> Timestamp {
         self.time.parse().unwrap_or(Timestamp::MIN)
     }
 
-    /// For people.
+    /// The display name: item and time.
     pub(super) fn name(&self) -> String {
         human::plain(&format!("{} of {}", self.item, self.time))
     }
@@ -76,7 +75,7 @@ impl From<v1::Point> for Point {
 pub(super) enum Source {
     /// In this process.
     Here(Box<Here>),
-    /// On a worker of a cluster, with this name if it has one.
+    /// On a cluster worker. The string is the requested worker's name, or empty.
     There(Box<Cluster>, String),
 }
 
@@ -86,11 +85,10 @@ pub(super) struct Here {
     image: Image,
 }
 
-/// A point whose files can be read.
 pub(super) struct Open {
     pub(super) reader: Reader,
     pub(super) volumes: Vec<Volume>,
-    /// What may be missing.
+    /// Why some files may be missing.
     pub(super) complaint: Option<String>,
 }
 
@@ -121,7 +119,7 @@ impl Reader {
         })
     }
 
-    /// The same, and what all of it takes on its disk, bytes.
+    /// Returns the allocated size of the files in bytes, and their archive.
     pub(super) async fn measured_archive(&self, tree: &Tree, path: &GuestPath) -> Result<(u64, Archived), CliError> {
         Ok(match self {
             Self::Here(point) => (point.room(tree, path).await?, point.archive(tree, path).await?),
@@ -136,14 +134,13 @@ impl Source {
             return Ok(Self::There(Box::new(cluster), args.worker.clone().unwrap_or_default()));
         }
         app.refuse(args.worker.is_some(), "--worker")?;
-        // Without the image the vault need not be opened.
+        // Look for the file-restore image first: without it, opening the vault is pointless.
         let image = image()?;
         let vault = app.open_for_reading("files", None).await?;
         let points = app.points(&vault).await?;
         Ok(Self::Here(Box::new(Here { vault, points, image })))
     }
 
-    /// The point that a text names.
     pub(super) async fn point(&self, app: &App, text: &str) -> Result<Point, CliError> {
         match self {
             Self::Here(here) => Ok(Point::from(&app.resolve(&here.points, text)?.manifest)),
@@ -154,7 +151,7 @@ impl Source {
         }
     }
 
-    /// The visible points of an item, the newest first.
+    /// An item's points, newest first, without soft-deleted ones.
     pub(super) async fn points_of(&self, app: &App, item: &str) -> Result<Vec<Point>, CliError> {
         match self {
             Self::Here(here) => {

@@ -43,7 +43,7 @@ async fn list(app: &App, args: ItemListArgs) -> Result<Answer, CliError> {
     let request = ListItemsRequest {
         vault: app.cluster_vault(None),
         labels: args.labels.into_iter().collect(),
-        // The words of the command line have hyphens instead of blanks.
+        // The command line spells states with hyphens instead of spaces.
         state: args.state.map(|state| state.replace('-', " ")).unwrap_or_default(),
         ..Default::default()
     };

@@ -20,7 +20,7 @@ use crate::machine;
 use crate::places::{check_absolute, name_formats, parse_place, parse_placed_disks, wire_disks};
 use crate::screen::Answer;
 
-/// Refuses what a new home cannot protect, because it does not know any item yet.
+/// Validates the arguments for a new home, which has no items yet.
 pub fn check(args: &ItemProtectArgs) -> Result<(), CliError> {
     check_item_name(&args.item).map_err(|error| CliError::usage(error.to_string()))?;
     if args.machine.names_one() {
@@ -71,7 +71,7 @@ pub(super) async fn run(app: &App, args: ItemProtectArgs) -> Result<Answer, CliE
     Ok(app.screen.answer(&item, || text(&item)))
 }
 
-/// Protects the item. Without `--policy` it gets the policy `default`, if there is one, and the person reads first what that means.
+/// Protects the item. Without `--policy`, applies the policy `default` if it exists, and first prints what that policy does.
 async fn protect(app: &App, cluster: &Cluster, mut spec: ItemSpec, also: bool) -> Result<Item, CliError> {
     if spec.policy.is_empty() {
         match cluster.get_policy(DEFAULT_POLICY).await {
@@ -98,7 +98,7 @@ async fn ask(cluster: &Cluster, spec: ItemSpec, also: bool) -> Result<Item, CliE
 /// The error for an item that is protected already. It says how to change the item.
 async fn is_there(cluster: &Cluster, asked: &ItemSpec, refusal: Box<Refusal>) -> ClusterError {
     if asked.machine.is_some() {
-        // The refusal names the item that has this machine, or this name for another machine.
+        // The refusal already names the conflicting item: it has this VM, or this name for another VM.
         let hint = "give each machine an item of its own; --also protects one in another vault, too";
         return ClusterError::from(Box::new(Refusal {
             hint: hint.to_owned(),
@@ -176,7 +176,7 @@ async fn change(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<I
     Ok(cluster.update_item(request).await?)
 }
 
-/// The item with the values of the options. Everything else stays.
+/// Applies the options to the item's spec, and keeps all other fields.
 fn changed(known: ItemSpec, args: ItemProtectArgs) -> Result<ItemSpec, CliError> {
     let mut spec = known;
     args.formats.check(spec.disks.iter().map(|disk| disk.name.as_str()))?;
@@ -198,7 +198,7 @@ fn changed(known: ItemSpec, args: ItemProtectArgs) -> Result<ItemSpec, CliError>
     Ok(spec)
 }
 
-/// The item that is to be a machine, and whether it is protected now. If it exists, everything that the options do not name stays.
+/// Builds the spec of a VM item, and says whether it is already protected. An existing item keeps the fields that no option sets.
 async fn of_machine(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<(ItemSpec, bool), CliError> {
     let vault = app.cluster_vault(None);
     let known = cluster.find_item(&args.item, &vault).await?.unwrap_or_default();
@@ -209,7 +209,7 @@ async fn of_machine(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Resu
     });
     let machine = machine::changed(app, cluster, spec.machine.take(), &args.machine).await?;
     let mut machine = machine.unwrap_or_default();
-    // Where the item's files were says nothing about where its machine is.
+    // The host of the item's former disk files need not be the host of its VM.
     spec.host.clear();
     spec.worker_labels.clear();
     if !machine.qmp.is_empty() {
@@ -226,7 +226,7 @@ async fn of_machine(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Resu
 
 /// Reads the item and its disks from the command line.
 async fn spec(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<ItemSpec, CliError> {
-    // This refuses options that only machines have.
+    // This call rejects options that apply only to VMs.
     machine::changed(app, cluster, None, &args.machine).await?;
     let placed = parse_placed_disks(&args.disks, args.worker.as_deref())?;
     let (host, disks) = if placed.host.is_none() && !args.worker_labels.is_empty() {
@@ -244,7 +244,7 @@ async fn spec(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<Ite
                 .say(&format!("warning: {why}; backups fail until this changes"));
         }
     }
-    // An item that exists keeps the way in which its disks are read.
+    // An existing item keeps its disk formats.
     let has_new_ending = disks.iter().any(|disk| DiskFormat::of_new_disk(&disk.path).is_some());
     let known = match cluster.is_of_home() || has_new_ending {
         true => cluster.find_item(&args.item, &app.cluster_vault(None)).await?,
@@ -253,7 +253,7 @@ async fn spec(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<Ite
     let mut wired = wire_disks(&disks, &args.formats)?;
     name_formats(&mut wired, known.as_ref().and_then(|item| item.spec.as_ref()));
     if cluster.is_of_home() && known.is_none() {
-        // The node's worker is on this host but may not run now, so look here. In a cluster a worker looks.
+        // The node's worker is local but may not be running, so probe the disks here. In a cluster a worker probes them.
         for (disk, wired) in disks.iter().zip(&wired) {
             look(disk, wired.format.parse().ok())?;
         }
@@ -272,7 +272,7 @@ async fn spec(app: &App, cluster: &Cluster, args: ItemProtectArgs) -> Result<Ite
     })
 }
 
-/// Refuses a disk if its first backup would have to ask for the format.
+/// Rejects a disk whose first backup would need an explicit format.
 fn look(disk: &NamedDisk, format: Option<DiskFormat>) -> Result<(), CliError> {
     let spec = SourceSpec {
         format,

@@ -1,4 +1,4 @@
-//! How the program shows an item.
+//! Output format of an item.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,6 @@ struct DiskShown {
     format: Option<String>,
 }
 
-/// An item, with everything that the cluster knows about it.
 #[derive(Debug, Serialize)]
 pub(super) struct ItemShown {
     pub(super) item: String,
@@ -29,16 +28,16 @@ pub(super) struct ItemShown {
     worker_labels: BTreeMap<String, String>,
     labels: BTreeMap<String, String>,
     disks: Vec<DiskShown>,
-    /// The UUID of its machine, or the path of its QMP socket; and the worker that sees it.
+    /// The VM's UUID or QMP socket path. `machine_at` is the worker that sees the VM.
     machine: Option<String>,
     machine_at: Option<String>,
-    /// How the machine's guest is held while a backup begins: at which mount points, and with which hook.
+    /// How the guest is quiesced at the start of a backup. `mounts` and `hook` belong to this setting.
     freeze: Option<String>,
     mounts: Vec<String>,
     hook: Option<String>,
-    /// One of so many backups reads all of its disks in full.
+    /// Every nth backup reads all disks in full.
     read_all_every: Option<u32>,
-    /// Since when all its disks are read in full, because its record of changes was wrong.
+    /// Since when all disks are read in full, because changed block tracking proved wrong.
     distrusted_since: Option<String>,
     allow_live: bool,
     allow_backing: bool,
@@ -48,7 +47,7 @@ pub(super) struct ItemShown {
     pub(super) next_due: Option<String>,
     failures: u32,
     last_failure: Option<String>,
-    /// The time zone of the item's policy, for texts.
+    /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
 }

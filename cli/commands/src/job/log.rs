@@ -1,4 +1,4 @@
-//! How the program shows the logs of a job.
+//! Output format of a job's logs.
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -12,7 +12,7 @@ use crate::shown::some;
 pub(crate) struct LogShown {
     job: u64,
     attempts: Vec<AttemptLogShown>,
-    /// The time zone of the item's policy, for texts.
+    /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
 }
@@ -43,7 +43,7 @@ impl From<v1::LogLine> for LineShown {
     fn from(line: v1::LogLine) -> Self {
         let time = Timestamp::from_millisecond(line.time_ms).map(|time| format!("{time:.3}"));
         Self {
-            // A time outside the calendar is left empty.
+            // An out-of-range timestamp is left empty.
             time: time.unwrap_or_default(),
             level: line.level,
             text: line.text,
@@ -80,7 +80,7 @@ impl From<v1::JobLog> for LogShown {
 }
 
 impl AttemptLogShown {
-    /// The lines of this attempt, with times in this zone.
+    /// Appends this attempt's lines, with times in `zone`.
     fn lines(&self, zone: &str, to: &mut Vec<String>) {
         to.push(human::in_zone(&self.attempt.headline(), zone));
         if let Some(trace) = &self.trace {

@@ -61,7 +61,7 @@ pub async fn run(app: &App, verb: JobVerb) -> Result<Answer, CliError> {
     }
 }
 
-/// What has become of a job that somebody cancels.
+/// Describes a job's state after a cancel request.
 fn cancelled(job: &JobShown) -> String {
     let end = match job.is_being_cancelled() || job.state == "running" {
         true if job.runs_machine() => "is being cancelled; it goes on until the disks of its machine are complete",
@@ -99,7 +99,7 @@ async fn list(app: &App, args: JobListArgs) -> Result<Answer, CliError> {
     }))
 }
 
-/// Answers with the job, however it ended. The exit code says how.
+/// Waits for the job and prints it, whatever its outcome. The exit code reports the outcome.
 async fn watch(app: &App, id: u64) -> Result<Answer, CliError> {
     let cluster = app.need_cluster("job watch")?;
     let job = cluster.get_job(id).await;
@@ -114,7 +114,7 @@ async fn watch(app: &App, id: u64) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&shown, || shown.text()).with_code(code))
 }
 
-/// The answer to a command that starts a job without waiting for it.
+/// The output of a command that starts a job without waiting for it.
 pub fn queued(app: &App, job: &JobShown) -> Answer {
     app.screen.answer(job, || {
         if app.screen.is_terminal() {
@@ -127,7 +127,7 @@ pub fn queued(app: &App, job: &JobShown) -> Answer {
 
 /// The result of a command that starts a job.
 pub enum Finished {
-    /// The command did not wait. This is its answer.
+    /// The command did not wait for the job.
     Detached(Answer),
     Done(Box<Job>),
 }

@@ -1,4 +1,4 @@
-//! How the program shows a job.
+//! Output format of a job.
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -31,10 +31,10 @@ pub struct JobShown {
     pub findings: u64,
     /// None if the cluster does not have the details, or not any more.
     disks: Option<Vec<DiskShown>>,
-    /// Disks of the point that clients can read now.
+    /// The point's disks that are currently exported.
     served: Vec<ServedShown>,
     attempts: Vec<AttemptShown>,
-    /// The time zone of the item's policy, for texts.
+    /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
 }
@@ -54,7 +54,7 @@ pub(crate) struct CountsShown {
 struct DiskShown {
     name: String,
     size: u64,
-    /// Of a machine: "changes", or why all of it was read.
+    /// For a VM: "changes" for an incremental read, or the reason for a full read.
     read: Option<String>,
 }
 
@@ -108,7 +108,7 @@ impl From<v1::Attempt> for AttemptShown {
 }
 
 impl AttemptShown {
-    /// One line that names the attempt and its end.
+    /// One line with the attempt and its outcome.
     pub(super) fn headline(&self) -> String {
         let end = match (&self.ended, &self.failure) {
             (None, _) => String::from("runs"),
@@ -171,12 +171,12 @@ impl JobShown {
         about(&self.kind, self.item.as_deref(), &self.vault)
     }
 
-    /// Whether somebody has cancelled it, and its worker has to end it. Some jobs have a process that goes on between two attempts.
+    /// Whether a cancel request is waiting for the worker. Queued jobs count too, because some jobs keep a process between attempts.
     pub(super) fn is_being_cancelled(&self) -> bool {
         self.cancel_requested && matches!(self.state.as_str(), "running" | "queued")
     }
 
-    /// Whether a machine runs on disks that this restore has not completed yet.
+    /// Whether this is an instant recovery whose VM runs on disks that are still being restored.
     pub(super) fn runs_machine(&self) -> bool {
         self.kind == "restore" && self.stage.as_deref() == Some(SERVING)
     }
@@ -187,7 +187,7 @@ impl JobShown {
         (self.state == "queued" && until != self.created).then_some(until)
     }
 
-    /// A time in the zone of the item's policy.
+    /// Formats a time in the zone of the item's policy.
     fn there(&self, time: &str) -> String {
         human::in_zone(time, &self.zone)
     }

@@ -1,4 +1,4 @@
-//! Waits for a job. Shows its progress, connects again if the connection breaks, and asks what to do with the job if somebody interrupts.
+//! Waits for a job. Shows progress, reconnects after a broken connection, and asks what to do with the job on an interrupt.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ use crate::restore::at_once::options;
 use crate::screen::Watch;
 use crate::signals::{Came, Interrupts, STOPPING, end_at_next};
 
-/// Pause before the program asks for a broken stream again. A server that stops ends all its streams at once.
+/// Delay before reopening a broken stream. A stopping server ends all its streams at once.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a job may wait for a worker before the person reads about it.
+/// How long a job may wait for a worker before the command prints a notice.
 pub const UNBEGUN: Duration = Duration::from_secs(10);
 
-/// The stage of a job whose process outlives this one. A machine may run on it.
+/// The stage of a job whose process outlives this one. A VM may be running on its export.
 pub(super) const SERVING: &str = "serving";
 
 /// What happens to a job if the command stops waiting for it.
@@ -40,14 +40,11 @@ enum Left {
     /// The stream ended, and perhaps the job.
     Ended,
     Signal(Came),
-    /// No worker has started the job for some time.
+    /// No worker has started the job within `UNBEGUN`.
     Unbegun,
 }
 
-/// Waits until a job has ended, successfully or not.
-///
-/// # Errors
-/// [`CliError::Interrupted`] if a signal ends the waiting, and the cluster's errors.
+/// Waits until a job has ended, successfully or not. Fails with [`CliError::Interrupted`] if a signal ends the wait.
 pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, CliError> {
     let mut signals = Interrupts::listen()?;
     app.awaits(job.id);
@@ -57,7 +54,7 @@ pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, Cli
     if let Some(text) = joined_text(&job, app.now) {
         app.screen.note(&text);
     }
-    // The person need not read more about failures of earlier processes.
+    // Do not report attempts that failed under earlier processes again.
     let known = job.attempts.len();
     let gives_up = |job: &Job| nobody_tries_again(app, job, known);
     let (mut told, mut is_told) = (known, false);
@@ -90,7 +87,7 @@ pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, Cli
             }
             Left::Signal(came) => came,
         };
-        // Draw nothing while the person reads and types.
+        // Hide the progress bar during the prompt.
         drop(bar);
         match wish(app, &job, came, &mut signals).await? {
             Wish::Wait => bar = app.screen.follow(&name),
@@ -114,7 +111,7 @@ pub async fn wait(app: &App, cluster: &Cluster, mut job: Job) -> Result<Job, Cli
             }
         }
     }
-    // The node of one command fails a backup at its first attempt, so that its item counts as failing.
+    // A node that runs for one command fails a backup after one attempt, so that the item counts as failing.
     let may_pass = job
         .attempts
         .last()
@@ -132,19 +129,18 @@ fn note_given_up(app: &App, job: &Job) {
     ));
 }
 
-/// Tells the person that a job still waits for a worker.
+/// The notice for a job that still waits for a worker.
 pub fn unbegun_text(id: u64) -> String {
     format!("no worker has begun job {id} yet; `tresor explain job {id}` says why")
 }
 
-/// Whether an attempt failed and another one will follow. If an attempt was lost with the process that ran the node,
-/// the next one starts within seconds.
+/// Whether an attempt failed and a retry is pending. An attempt lost with the node's process does not count: it restarts within seconds.
 pub fn is_put_off(job: &Job) -> bool {
     let failed = |last: &Attempt| !last.failure.is_empty() && last.kind != "lost";
     job.state == "queued" && job.attempts.last().is_some_and(failed)
 }
 
-/// Tells the person that an attempt failed, why, and when the next one starts. None if only the first `told` attempts have failed.
+/// The notice for a failed attempt: its cause and the retry time. None if only the first `told` attempts have failed.
 pub fn put_off_text(job: &Job, told: usize) -> Option<String> {
     let last = job.attempts.last().filter(|last| !last.failure.is_empty())?;
     if job.state != "queued" || job.attempts.len() <= told {
@@ -165,23 +161,23 @@ pub fn put_off_text(job: &Job, told: usize) -> Option<String> {
     ))
 }
 
-/// Tells a person who joins a job that its next attempt begins later, and why. None if it is due.
+/// The notice for attaching to a job whose retry is scheduled for later. None if the retry is due.
 fn joined_text(job: &Job, now: Timestamp) -> Option<String> {
     let not_before: Timestamp = job.not_before.parse().ok()?;
     put_off_text(job, 0).filter(|_| not_before > now)
 }
 
-/// Whether an attempt after the first `known` ones has failed, and nobody tries the job again after the commands of this home have ended.
+/// Whether an attempt after the first `known` ones has failed, and no node will be running to retry the job.
 fn nobody_tries_again(app: &App, job: &Job, known: usize) -> bool {
     app.is_node_brief() && job.attempts.len() > known && is_put_off(job)
 }
 
-/// Ends a job if nobody would try it again, because the person must hear of the failure now. The command shows it as failed, with the attempt's reason.
+/// Ends a job that nothing would retry, so that the user sees the failure now. The job is shown as failed, with the attempt's reason.
 pub async fn give_up(app: &App, cluster: &Cluster, mut job: Job, known: usize) -> Result<Job, CliError> {
     if !nobody_tries_again(app, &job, known) {
         return Ok(job);
     }
-    // Another process may run the node since the last look.
+    // Another process may have taken over the node since the last check.
     if let Some(seat) = app.seat() {
         seat.look_again().await?;
     }
@@ -195,7 +191,7 @@ pub async fn give_up(app: &App, cluster: &Cluster, mut job: Job, known: usize) -
     Ok(job)
 }
 
-/// Whether a job ends with this process, because the worker in this process does it.
+/// Whether a job ends with this process, because the in-process worker runs it.
 pub fn ends_with_command(app: &App, job: &Job) -> bool {
     app.is_node() && job.stage != SERVING
 }
@@ -234,7 +230,7 @@ async fn follow(
             }
             Ok(None) => return Ok(Left::Ended),
             Err(status) => {
-                // Ask again if the connection broke.
+                // Reopen the stream if only the connection broke.
                 cluster.judge(&status)?;
                 return Ok(Left::Ended);
             }
@@ -252,7 +248,7 @@ fn show(bar: &Watch, job: &Job) {
     bar.heard(&format!("{stage}{worker}"), job.bytes_done, job.bytes_total);
 }
 
-/// Asks the person at the terminal what to do. Without a terminal, or if a program ends this one, the job goes on. After a second signal it goes on, too.
+/// Asks the user what to do with the job. The job keeps running if there is no terminal, on SIGTERM, or after a second signal.
 async fn wish(app: &App, job: &Job, came: Came, signals: &mut Interrupts) -> Result<Wish, CliError> {
     if ends_with_command(app, job) {
         return Ok(Wish::Cancel);
@@ -264,10 +260,10 @@ async fn wish(app: &App, job: &Job, came: Came, signals: &mut Interrupts) -> Res
         "\nCancel job {}? y: cancel it; n: let it run; w: continue waiting [n] ",
         job.id
     );
-    // This is a thread of its own, because the runtime would wait for it at the end of the process, even without an answer.
+    // Use a plain thread: at exit the runtime would wait for a blocking task that still reads the terminal.
     let (send, answer) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
-        // After a second signal nobody receives it.
+        // After a second signal the receiver is gone.
         let _ = send.send(ask(&prompt));
     });
     tokio::select! {
@@ -326,7 +322,7 @@ pub async fn wait_done(app: &App, cluster: &Cluster, job: Job) -> Result<Job, Cl
     Ok(done(Box::pin(wait(app, cluster, job)).await?)?)
 }
 
-/// As [`wait_done`], for a job that this command has just caused. Its first attempt may have begun already, and is not one of an earlier process.
+/// As [`wait_done`], for a job that this command just caused. An attempt that has already begun counts as this command's own.
 pub async fn wait_new(app: &App, cluster: &Cluster, id: u64) -> Result<Job, CliError> {
     let mut job = cluster.get_job(id).await?;
     if !has_ended(&job) {

@@ -18,7 +18,6 @@ use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
 
-/// The environment variable that names the token file.
 const TOKEN_FILE: &str = "TRESOR_TOKEN_FILE";
 
 #[derive(Serialize)]
@@ -32,7 +31,7 @@ struct LoggedIn {
     folder: String,
 }
 
-/// Saves a login to a cluster. Before that, the token has to work.
+/// Verifies the token against the cluster, then saves the login.
 pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     let usage = |why: String| CliError::usage(why);
     let addresses = parse_addresses(&args.addresses).map_err(usage)?;
@@ -41,7 +40,7 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
         check_cluster_name(name).map_err(usage)?;
     }
     let doing = || format!("could not log in to {}", list(&addresses));
-    // Ask for the secret only when it is clear which cluster gets it.
+    // Authenticate the cluster before asking for the token.
     let patience = app.settings.cluster_patience.value;
     let met = meet(&addresses, pinned, patience, &app.screen).await.doing(doing)?;
     let mut kept = Kept {
@@ -57,7 +56,7 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     if args.name.is_none() {
         kept.name = name(&me, &kept.cluster);
     }
-    // The cluster may know more addresses than the person typed.
+    // The cluster may know more addresses than the user typed.
     if let Some(known) = cluster.nearest_first(&me.coordinators) {
         kept.addresses = known;
     }
@@ -74,7 +73,7 @@ pub async fn login(app: &App, args: LoginArgs) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
-/// Reads a fingerprint. Some programs print it as pairs of digits with colons between them.
+/// Parses a fingerprint, also in the colon-separated form that some programs print.
 pub fn parse_fingerprint(text: &str) -> Result<Fingerprint, CliError> {
     let digits: String = text.chars().filter(|c| *c != ':').collect();
     digits.to_ascii_lowercase().parse().map_err(|_| {
@@ -103,7 +102,7 @@ fn token(app: &App, args: &LoginArgs) -> Result<ApiToken, CliError> {
     parse_token(&text).map_err(|why| CliError::usage(why.to_string()))
 }
 
-/// The cluster's own name, if it can be a folder's name.
+/// The cluster's own name if it is valid as a directory name, or else a name derived from its id.
 fn name(me: &WhoAmIResponse, cluster: &str) -> String {
     if check_cluster_name(&me.cluster_name).is_ok() {
         return me.cluster_name.clone();

@@ -1,4 +1,4 @@
-//! `tresor worker clean` and `tresor worker hook` remove our bitmaps from machines and images of this host.
+//! `tresor worker clean` and `tresor worker hook` remove Tresor's dirty bitmaps from this host's VMs and images.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -24,7 +24,7 @@ pub async fn run(app: &App, args: &WorkerCleanArgs) -> Result<Answer, CliError> 
         let libvirt = app.settings.machines.or_system().hypervisor();
         let libvirt = libvirt.ok_or(WorkerError::from(LiveError::Off))?;
         let machine = super::here(&libvirt, name).await?;
-        // Only QEMU knows all bitmaps, so it is asked whatever the settings say.
+        // Only QEMU knows all bitmaps, so query it regardless of the settings.
         cleanup.machine(&libvirt, Bitmaps::Auto, machine, Which::All).await;
     }
     if let Some(socket) = &args.qmp {
@@ -78,7 +78,7 @@ fn answer(app: &App, cleanup: &Cleanup) -> Answer {
         .with_code_if(!cleanup.failed.is_empty(), Code::Failed)
 }
 
-/// Removes the bitmaps of an item that a home has unprotected. The worker of a home may never run again, and no worker discovers a QEMU without libvirt.
+/// Removes an unprotected item's bitmaps in standalone mode. The worker may never run again, and it cannot discover QEMU without libvirt.
 pub async fn after_unprotect(app: &App, item: &Item) {
     let (Some(spec), Ok(id)) = (
         item.spec.as_ref().and_then(|spec| spec.machine.as_ref()),
@@ -97,7 +97,7 @@ pub async fn after_unprotect(app: &App, item: &Item) {
         }
         (_, Err(_)) => (&bare, bare.machine()),
     };
-    // A machine that is gone has no bitmaps.
+    // A deleted VM has no bitmaps.
     if hypervisor.domain(machine).await.is_err() {
         return;
     }

@@ -15,7 +15,7 @@ use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::shown::some;
 
-/// How long a home's worker may take to tell of its machines.
+/// How long a standalone worker may take to report its VMs.
 const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -81,7 +81,7 @@ pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> 
     }))
 }
 
-/// Waits until the worker of a home, which has just begun, tells of the machines that are here.
+/// Waits until the newly started standalone worker has reported the local VMs.
 async fn wait_for_own(app: &App, cluster: &Cluster) {
     let Some(hypervisor) = app
         .settings

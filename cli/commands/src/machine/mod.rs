@@ -1,4 +1,4 @@
-//! Machines of libvirt: how they are named, which there are, and what protects new ones.
+//! libvirt VMs: name resolution, discovery, and rules that protect new VMs.
 
 mod clean;
 mod discover;
@@ -20,7 +20,7 @@ pub use clean::{after_unprotect, hook, run as clean};
 pub use discover::run as discover;
 pub use rule::run as rule;
 
-/// The machine that somebody names: `NAME`, `HOST:NAME` or a UUID.
+/// Resolves a VM given as `NAME`, `HOST:NAME` or a UUID.
 pub async fn named(app: &App, cluster: &Cluster, text: &str) -> Result<MachineSpec, CliError> {
     if text.parse::<MachineId>().is_ok() {
         return Ok(MachineSpec {
@@ -36,7 +36,7 @@ pub async fn named(app: &App, cluster: &Cluster, text: &str) -> Result<MachineSp
             ..Default::default()
         });
     }
-    // The node of a home learns of machines from its worker, which may not run now.
+    // A standalone node learns of VMs from its worker, which may not be running. So ask libvirt directly.
     let Some(hypervisor) = app.settings.machines.of_home().hypervisor() else {
         return Err(CliError::usage_hint(
             "this home has no connection to libvirt",
@@ -49,7 +49,7 @@ pub async fn named(app: &App, cluster: &Cluster, text: &str) -> Result<MachineSp
     })
 }
 
-/// The machine of this host with a name or a UUID.
+/// Finds a local VM by name or UUID.
 async fn here(hypervisor: &dyn Hypervisor, text: &str) -> Result<MachineId, CliError> {
     let machine = find(hypervisor, text).await;
     let machine = machine.doing(|| format!("could not look for machine {text}"))?;
@@ -61,7 +61,7 @@ async fn here(hypervisor: &dyn Hypervisor, text: &str) -> Result<MachineId, CliE
     })
 }
 
-/// The item that protects a machine in a vault, whatever its name. Somebody may have renamed the machine.
+/// Finds the item that protects a VM in a vault. It matches by UUID, because the VM may have been renamed.
 pub async fn item_of(cluster: &Cluster, spec: &MachineSpec, vault: &str) -> Result<Option<String>, CliError> {
     let mut uuids = vec![spec.uuid.clone()];
     if spec.uuid.is_empty() {
@@ -95,7 +95,7 @@ async fn find(hypervisor: &dyn Hypervisor, name: &str) -> Result<Option<MachineI
     Ok(None)
 }
 
-/// A machine with what the options say; what they do not name stays. None: the item is none, and is to be none.
+/// Applies the options to a VM spec, and keeps all other fields. None if the item is not a VM and the options name none.
 pub async fn changed(
     app: &App,
     cluster: &Cluster,

@@ -76,7 +76,7 @@ async fn list(app: &App, cluster: &Cluster, args: PointListArgs) -> Result<Answe
     Ok(super::listed(app, points, None, listed.more))
 }
 
-/// Gives points up before the time is over in which people can show them again.
+/// Deletes points permanently, without waiting for the end of the undelete period.
 async fn forget(app: &App, cluster: &Cluster, args: PointRemoveArgs) -> Result<Answer, CliError> {
     let points = find(app, cluster, args.names.points, "forget").await?;
     let what = match &points[..] {
@@ -103,7 +103,7 @@ async fn forget(app: &App, cluster: &Cluster, args: PointRemoveArgs) -> Result<A
             forget: true,
             ..Default::default()
         };
-        // The answer is the point as it was. From now on nobody can show it again.
+        // The response is the point's former state, but it can no longer be undeleted.
         cluster.remove_point(request).await.map(|was| v1::Point {
             undo_until: String::new(),
             ..was
@@ -112,7 +112,7 @@ async fn forget(app: &App, cluster: &Cluster, args: PointRemoveArgs) -> Result<A
     each(app, points, ("forget", "is given up"), &notes, forget).await
 }
 
-/// What a person should know before they give points up, by the ids of these: a date until which one is kept, and that an item loses its last one.
+/// Warnings before permanent deletion, by point id: the point's keep-until date has not passed, or it is its item's last point.
 async fn cautions(app: &App, cluster: &Cluster, points: &[v1::Point]) -> Result<BTreeMap<String, String>, CliError> {
     let mut last = BTreeSet::new();
     for item in points.iter().map(|point| &point.item).collect::<BTreeSet<_>>() {
@@ -148,7 +148,7 @@ async fn cautions(app: &App, cluster: &Cluster, points: &[v1::Point]) -> Result<
     Ok(points.iter().filter_map(caution).collect())
 }
 
-/// Changes points. It finds all of them first, because an item's name means another point when the newest one is gone.
+/// Applies `call` to points. Resolves all names first, because an item's name means another point once the newest one is removed.
 async fn change(
     app: &App,
     cluster: &Cluster,
@@ -160,7 +160,7 @@ async fn change(
     each(app, points, words, &BTreeMap::new(), call).await
 }
 
-/// The points with these names, each once.
+/// Resolves names to points, without duplicates.
 async fn find(app: &App, cluster: &Cluster, names: Vec<String>, verb: &str) -> Result<Vec<v1::Point>, CliError> {
     let mut points: Vec<v1::Point> = Vec::with_capacity(names.len());
     for name in names {

@@ -14,7 +14,7 @@ use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
 
-/// How many ranges the text names. `--json` has all.
+/// Maximum number of ranges in text output. `--json` has all.
 const RANGES_SHOWN: usize = 20;
 
 #[derive(Serialize)]

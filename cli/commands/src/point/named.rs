@@ -1,4 +1,4 @@
-//! Finds points by `ITEM@TIME`. A time without a zone is in this machine's zone, but the cluster may be elsewhere. So the request contains the exact moment.
+//! Resolves `ITEM@TIME`. A time without a zone is local, but the cluster may be in another zone, so requests carry an absolute timestamp.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -10,8 +10,7 @@ use crate::app::App;
 use crate::cluster::{Cluster, ClusterError, Refusal};
 use crate::error::CliError;
 
-/// Names a point for a request. Several vaults of a home may have the same item, so there the name means the item in
-/// the chosen vault.
+/// Resolves a point's name for a request. Several vaults of a home may have the same item, so there the chosen vault decides.
 pub async fn named_point(app: &App, cluster: &Cluster, text: &str) -> Result<String, CliError> {
     let vault = app.meant_vault(cluster)?;
     if cluster.is_of_home()
@@ -25,7 +24,7 @@ pub async fn named_point(app: &App, cluster: &Cluster, text: &str) -> Result<Str
     named(cluster, text).await
 }
 
-/// Refuses `ITEM@TIME` if the item has no point that old. The error has the person's words, because the node would name the item by its id.
+/// Rejects `ITEM@TIME` if the item has no point that old. The error repeats the user's input, because the node would show the item's id.
 async fn check_time(cluster: &Cluster, text: &str, name: &str) -> Result<(), CliError> {
     let Some((item, time)) = text.rsplit_once('@').filter(|_| name.contains('@')) else {
         return Ok(());
@@ -44,7 +43,7 @@ async fn check_time(cluster: &Cluster, text: &str, name: &str) -> Result<(), Cli
     }
 }
 
-/// The same text with the item's id instead of its name, for an item of this vault.
+/// Replaces the item's name in `text` by its id, if this vault has the item.
 async fn of_vault(cluster: &Cluster, vault: &str, text: &str) -> Option<String> {
     let item = async |name: &str| {
         // Other errors appear when the command asks for the point.
@@ -61,12 +60,12 @@ async fn named(cluster: &Cluster, text: &str) -> Result<String, CliError> {
     let Some(absolute) = with_moment(text, &TimeZone::system()) else {
         return Ok(text.to_owned());
     };
-    // A name may contain an `@`. An item with that whole name counts before a time.
+    // A name may contain `@`. An item with that whole name takes precedence over `ITEM@TIME`.
     let item = cluster.find_item(text, "").await?;
     Ok(item.map_or(absolute, |_| text.to_owned()))
 }
 
-/// Replaces the time in `ITEM@TIME` by the exact moment. None if the text has no time, or an exact one already.
+/// Replaces the time in `ITEM@TIME` by an absolute timestamp. None if the text has no time, or an absolute one already.
 fn with_moment(text: &str, zone: &TimeZone) -> Option<String> {
     let (item, time) = text.rsplit_once('@')?;
     if time.trim().parse::<Timestamp>().is_ok() {

@@ -1,4 +1,4 @@
-//! How the program shows a point, either from a coordinator's log or from its manifest.
+//! Output format of a point, from either a coordinator's log or its manifest.
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -23,12 +23,12 @@ pub(super) struct PointShown {
     time: String,
     consistency: String,
     keep_until: Option<String>,
-    /// Why the point is held.
+    /// The reason for the legal hold.
     held: Option<String>,
     removed_at: Option<String>,
     #[serde(flatten)]
     known: Known,
-    /// The time zone of the item's policy, for texts.
+    /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
 }
@@ -41,10 +41,9 @@ enum Known {
         undo_until: Option<String>,
         harmed: bool,
         manifest: String,
-        /// Why a machine's point is not more consistent, and what it shares with others of the same moment.
+        /// Why a VM's point has no stronger consistency. `moment` identifies its consistency group.
         consistency_reason: Option<String>,
         moment: Option<String>,
-        /// What else there is to say about it.
         notes: Vec<String>,
     },
     Manifest {
@@ -105,7 +104,7 @@ impl From<&ManifestDisk> for DiskShown {
 }
 
 impl PointShown {
-    /// A point from its manifest. `left` is what coordinators wrote into the vault.
+    /// Builds the output from a manifest. `left` is the cluster state from the vault's catalogue.
     pub(super) fn read(vault: &str, point: &KnownPoint, left: Option<&Left>) -> Self {
         let manifest = &point.manifest;
         // A catalogue may lack the reasons of some holds.
@@ -148,12 +147,12 @@ impl PointShown {
         words.join(", ")
     }
 
-    /// A text with its times in the zone of the item's policy.
+    /// Converts the times in `text` to the zone of the item's policy.
     fn there(&self, text: &str) -> String {
         human::in_zone(text, &self.zone)
     }
 
-    /// How to show a removed point again, while that is possible.
+    /// The hint on how to undelete a removed point, while that is possible.
     fn undo(&self) -> String {
         let until = match &self.known {
             _ if self.removed_at.is_none() => return String::new(),

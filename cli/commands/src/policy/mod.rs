@@ -87,7 +87,7 @@ async fn edit(app: &App, args: PolicyEditArgs) -> Result<Answer, CliError> {
         .answer(&policy, || format!("changed policy {}", human::plain(&policy.policy))))
 }
 
-/// Prints in plain words what a policy will mean. The cluster refuses an impossible policy already here.
+/// Prints what a policy will do. This preview request already fails for an invalid policy.
 async fn say_meaning(app: &App, cluster: &Cluster, spec: &PolicySpec, confirmed: bool) -> Result<(), CliError> {
     let request = PreviewPolicyRequest {
         spec: Some(spec.clone()),
@@ -145,7 +145,7 @@ async fn preview(app: &App, args: PolicyPreviewArgs) -> Result<Answer, CliError>
         None => PolicySpec::default(),
     };
     let spec = spec::changed(before.clone(), &args.options);
-    // With options, the question is about a policy that does not exist yet. Without them, it is about a saved one.
+    // With options, preview an unsaved policy. Without them, preview the saved one.
     let (name, spec) = match &args.name {
         Some(name) if spec == before => (name.clone(), None),
         _ => (String::new(), Some(spec)),

@@ -1,4 +1,4 @@
-//! How the program shows a policy and its meaning.
+//! Output formats of a policy and its preview.
 
 use serde::Serialize;
 use tresor_proto::v1;
@@ -21,7 +21,7 @@ pub(super) struct PolicyShown {
     retention: Option<String>,
     priority: i32,
     late_after: Option<String>,
-    /// How the guests of all its machines are held for one moment.
+    /// For a consistency group: how its guests are quiesced (`freeze` or `suspend`).
     together: Option<String>,
     items: u64,
     words: Vec<String>,
@@ -35,7 +35,7 @@ pub(super) struct PreviewShown {
     /// How many points an item will have at most.
     points_held: u64,
     points: Vec<VerdictShown>,
-    /// The policy's time zone, for texts.
+    /// The policy's time zone, for text output.
     #[serde(skip)]
     zone: String,
 }
@@ -113,7 +113,6 @@ fn sentences(words: &[String]) -> String {
 }
 
 impl PreviewShown {
-    /// Says what the policy with this name means, or a policy without a name.
     pub(super) fn new(policy: Option<String>, preview: v1::PreviewPolicyResponse) -> Self {
         let verdict = |verdict: v1::PointVerdict| VerdictShown {
             point: verdict.point,
@@ -133,7 +132,7 @@ impl PreviewShown {
 
     pub(super) fn text(&self) -> String {
         let mut parts = vec![sentences(&self.words)];
-        // If the cluster has tried the policy out, it sends its own sentence for this.
+        // A cluster that has simulated the retention sends this sentence itself.
         if self.points_held > 0 && !self.words.iter().any(|sentence| sentence.contains(LONG_RUN)) {
             let held = human::count(self.points_held);
             parts.push(format!("In {LONG_RUN} an item has at most {held} points."));

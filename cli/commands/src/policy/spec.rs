@@ -4,7 +4,6 @@ use tresor_proto::v1::PolicySpec;
 
 use crate::args::PolicyOptions;
 
-/// A new policy that has only what the options say.
 pub(super) fn made(name: String, options: &PolicyOptions) -> PolicySpec {
     changed(
         PolicySpec {
@@ -15,7 +14,7 @@ pub(super) fn made(name: String, options: &PolicyOptions) -> PolicySpec {
     )
 }
 
-/// The policy with the values of the options. Everything else stays.
+/// Applies the options to a policy, and keeps all other fields.
 pub(super) fn changed(mut spec: PolicySpec, options: &PolicyOptions) -> PolicySpec {
     let set = |text: &mut String, option: &Option<String>| {
         if let Some(option) = option {

@@ -1,6 +1,6 @@
-//! What `tresor restore --all-of HOST` restores: the items that were on that host, and a point of each.
+//! Selects what `tresor restore --all-of HOST` restores: one point of each item that was on the host.
 //!
-//! ◆ Whoever lost a host believes that the command brings back all of it. So it says what it leaves out, and of which items nobody knows the host.
+//! ◆ A user who lost a host expects all of it back. So the command reports what it skips, and the items whose host is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,22 +15,21 @@ use crate::cluster::{Cluster, Go};
 use crate::error::{CliError, Doing as _};
 use crate::human;
 
-/// The kind of jobs that make points. Older coordinators list the others, too.
+/// The kind of job that creates points. Older coordinators ignore this filter.
 const BACKUP: &str = "backup";
-/// Names and times in one line for people. `--json` has all of them.
+/// Maximum number of names or times in one line of text. `--json` has all.
 const SHOWN_MAX: usize = 10;
 
 /// Why a point is not restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Why {
-    /// It is damaged.
     Damaged,
-    /// Another vault has a newer point of the same machine.
+    /// Another vault has a newer point of the same VM.
     OlderThanInAnotherVault,
 }
 
-/// A point that is not restored, although somebody may expect it.
+/// A skipped point that the user may expect to be restored.
 #[derive(Debug, Serialize)]
 struct PassedOver {
     item: String,
@@ -40,24 +39,21 @@ struct PassedOver {
     why: Why,
 }
 
-/// What the command leaves out.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct LeftOut {
-    /// Points that are not restored, although somebody may expect it.
     passed_over: Vec<PassedOver>,
-    /// Items that may have been on the host: nobody knows where they were.
+    /// Items whose host is unknown. They may have been on this one.
     unknown: Vec<String>,
 }
 
-/// An item that was on the host, and what is restored of it.
+/// An item of the host, and the point to restore.
 #[derive(Debug, Clone, PartialEq)]
 struct Back {
     item: Item,
     point: Point,
 }
 
-/// Finds the items whose disks or machines are on a host, and their newest points without damage. The host may be gone: then the last backup of a machine says where
-/// it was.
+/// Finds a host's items and their newest undamaged points. If the host is gone, a VM's last backup shows where the VM ran.
 pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<Found, CliError> {
     let doing = || format!("could not find the items of host {}", human::plain(host));
     let vault = app.cluster_vault(None);
@@ -144,7 +140,7 @@ fn nothing_there(host: &str, unknown: &[String]) -> CliError {
     )
 }
 
-/// The first of some texts, and how many more there are.
+/// Joins the first `SHOWN_MAX` texts, and counts the rest.
 fn listed(texts: &[String]) -> String {
     let shown = texts.iter().take(SHOWN_MAX).cloned().collect::<Vec<_>>().join(", ");
     match texts.len().saturating_sub(SHOWN_MAX) {
@@ -171,7 +167,7 @@ fn passed_over(item: &Item, point: &Point, why: Why) -> PassedOver {
     }
 }
 
-/// Says that an item comes back as it was earlier than its newest point.
+/// Warns that an item is restored from an older point, because newer ones are damaged.
 fn tell_damaged(app: &App, item: &Item, point: &Point, damaged: &[Point]) {
     if damaged.is_empty() {
         return;
@@ -187,7 +183,7 @@ fn tell_damaged(app: &App, item: &Item, point: &Point, damaged: &[Point]) {
     app.screen.say(&format!("warning: {}", human::plain(&text)));
 }
 
-/// What a host is called: a worker has a name of its own, and its machine has one.
+/// All names of a host: its workers' names and their host names.
 async fn names_of(cluster: &Cluster, host: &str) -> Result<BTreeSet<String>, CliError> {
     let mut names = BTreeSet::from([host.to_owned()]);
     for worker in cluster.workers(ListWorkersRequest::default(), None).await?.rows {
@@ -198,7 +194,7 @@ async fn names_of(cluster: &Cluster, host: &str) -> Result<BTreeSet<String>, Cli
     Ok(names)
 }
 
-/// The workers that backed up items last of which nobody knows where they are now. The cluster notes them when it forgets their jobs.
+/// For items with no current host, the worker that last backed them up. The cluster saves it in the item when it drops old jobs.
 async fn last_hosts(cluster: &Cluster, vault: String, items: &[Item]) -> Result<BTreeMap<String, String>, CliError> {
     let lost = items.iter().filter(|item| host_of(item).is_empty());
     let mut sought: BTreeSet<String> = lost.clone().map(|item| item.id.clone()).collect();
@@ -212,7 +208,7 @@ async fn last_hosts(cluster: &Cluster, vault: String, items: &[Item]) -> Result<
         kind: String::from(BACKUP),
         ..Default::default()
     };
-    // The newest job of each counts.
+    // Each item's newest job decides.
     let jobs = cluster.each_job(request, |job| {
         for (item, worker) in backed_up(&job) {
             if sought.remove(item) {
@@ -225,13 +221,13 @@ async fn last_hosts(cluster: &Cluster, vault: String, items: &[Item]) -> Result<
     Ok(last)
 }
 
-/// Where an item is now, as far as the cluster knows.
+/// An item's current host, or empty if it is unknown.
 fn host_of(item: &Item) -> &str {
     let spec = item.spec.as_ref().map_or("", |spec| spec.host.as_str());
     if spec.is_empty() { &item.machine_at } else { spec }
 }
 
-/// The items of which a job has made points, and the workers that made them. A job of several machines may have failed with some of them: the others count.
+/// The items for which a job created points, each with its worker. A group backup may have failed for some VMs; the others still count.
 fn backed_up(job: &Job) -> Vec<(&str, &str)> {
     let Some(last) = job.attempts.last().filter(|_| job.kind == BACKUP) else {
         return Vec::new();
@@ -239,7 +235,7 @@ fn backed_up(job: &Job) -> Vec<(&str, &str)> {
     let last = last.worker.as_str();
     let made = job.machines.iter().filter(|machine| machine.is_made);
     let made = made.map(|machine| match machine.worker.as_str() {
-        // Older coordinators do not say it.
+        // Older coordinators do not report a worker per VM.
         "" => (machine.item_id.as_str(), last),
         worker => (machine.item_id.as_str(), worker),
     });
@@ -247,7 +243,7 @@ fn backed_up(job: &Job) -> Vec<(&str, &str)> {
     made.chain(alone).collect()
 }
 
-/// The items that are on a host with these names or were there last, and those of which nobody knows that.
+/// Returns the items whose current or last host is in `names`, and the items whose host is unknown.
 fn on_host(items: Vec<Item>, names: &BTreeSet<String>, last: &BTreeMap<String, String>) -> (Vec<Item>, Vec<Item>) {
     let (mut there, mut unknown) = (Vec::new(), Vec::new());
     for item in items {
@@ -264,7 +260,7 @@ fn on_host(items: Vec<Item>, names: &BTreeSet<String>, last: &BTreeMap<String, S
     (there, unknown)
 }
 
-/// By what items of several vaults are known to be one machine: its UUID or socket, or the same name and disks.
+/// Identifies a VM across vaults: by its UUID or QMP socket, or by item name and disk paths.
 fn identity(item: &Item) -> Vec<&str> {
     let Some(spec) = &item.spec else { return Vec::new() };
     match &spec.machine {
@@ -278,18 +274,18 @@ fn identity(item: &Item) -> Vec<&str> {
     }
 }
 
-/// Whether two items are one machine that is protected in two vaults.
+/// Whether two items are the same VM, protected in two vaults.
 fn is_same_machine(one: &Item, other: &Item) -> bool {
     vault_of(one) != vault_of(other) && identity(one) == identity(other)
 }
 
-/// Of a machine that is protected in several vaults, the newest point comes back. The others are left out: two of one machine would do harm. Answers both.
+/// Returns the points to restore and those to skip. A VM in several vaults gets only its newest point, because a duplicate VM is harmful.
 fn once(all: Vec<Back>) -> (Vec<Back>, Vec<Back>) {
     let time = |back: &Back| back.point.time.parse::<Timestamp>().ok();
     let is_newest = |(at, one): (usize, &Back)| {
         let mut others = all.iter().enumerate();
         !others.any(|(other_at, other)| {
-            // Of two that were made at the same time, the first stays.
+            // On equal times, the first point wins.
             is_same_machine(&one.item, &other.item) && (time(other), at) > (time(one), other_at)
         })
     };

@@ -1,4 +1,4 @@
-//! What a person does to start a machine at once on a host without libvirt.
+//! Instructions for instant recovery on a host without libvirt.
 
 use std::path::Path;
 
@@ -7,14 +7,14 @@ use tresor_vocabulary::shell;
 
 use crate::human;
 
-/// How QEMU starts with the disks of a restore. None: they are not there yet, or libvirt starts the machine.
+/// The QEMU options to boot from a restore's disks. None if the disks are not ready, or if libvirt starts the VM.
 pub(crate) fn options(job: &Job) -> Option<String> {
     let folder = Path::new(&job.served.first()?.address).parent()?;
     let is_image = |address: &str| address.starts_with('/');
     if job.kind != "restore" || !job.served.iter().all(|disk| is_image(&disk.address)) {
         return None;
     }
-    // A comma ends a value of QEMU's, unless there are two.
+    // QEMU options escape a comma by doubling it.
     let value = |text: &str| text.replace(',', ",,");
     let drives = job.served.iter().map(|disk| {
         let drive = format!(

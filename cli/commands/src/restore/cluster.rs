@@ -32,7 +32,7 @@ struct RestoreShown {
     worker: Option<String>,
     host: String,
     path: String,
-    /// The machine that was defined with the disks.
+    /// The VM that the restore defined.
     machine: Option<String>,
     /// None if the cluster no longer has the details.
     disks: Option<Vec<DiskShown>>,
@@ -65,14 +65,13 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: &RestoreArgs, point:
     Ok(app.screen.answer(&shown, || text(&shown)))
 }
 
-/// Shows what a worker would do.
 async fn preview(app: &App, cluster: &Cluster, request: StartRestoreRequest) -> Result<Answer, CliError> {
     let doing = format!("could not plan the restore of {}", human::plain(&request.point));
     let (of, plan) = planned(cluster, request).await.doing(|| doing)?;
     Ok(plan::answer(app, of, plan))
 }
 
-/// What a worker would do, and for which point.
+/// Fetches the restore plan and the point that it is for.
 pub(super) async fn planned(
     cluster: &Cluster,
     request: StartRestoreRequest,
@@ -121,7 +120,7 @@ async fn request(
     })
 }
 
-/// What a request says whatever is restored.
+/// The request fields that do not depend on the point.
 pub(super) fn common(app: &App, args: &RestoreArgs) -> Result<StartRestoreRequest, CliError> {
     if args.allow_damage {
         // The request has no field for it.
@@ -137,12 +136,12 @@ pub(super) fn common(app: &App, args: &RestoreArgs) -> Result<StartRestoreReques
     })
 }
 
-/// Where libvirt expects the disks of a machine, if nobody says otherwise.
+/// The default libvirt directory for a VM's disks.
 fn machine_folder(name: &str) -> String {
     format!("{IMAGES}/{}", folder_name(name))
 }
 
-/// The machine that a restore defines.
+/// The VM that a restore defines.
 pub(super) fn machine_target(args: &RestoreArgs, name: &str) -> MachineTarget {
     MachineTarget {
         name: name.to_owned(),
@@ -152,7 +151,7 @@ pub(super) fn machine_target(args: &RestoreArgs, name: &str) -> MachineTarget {
     }
 }
 
-/// The host that several options may name, and the path there. `otherwise` is the path if there is no `--to`.
+/// The target host and path. `--to`, `--worker` and `--machine` must agree on the host. `otherwise` is the path without `--to`.
 pub(super) async fn place(
     cluster: &Cluster,
     args: &RestoreArgs,
@@ -218,7 +217,7 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
 
 fn text(shown: &RestoreShown) -> String {
     let machine = shown.machine.as_ref().map(|name| format!("; defined machine {name}"));
-    // The server of a machine that starts at once reads the data, and the job does not count them.
+    // In an instant recovery the export server reads the data, so the job counts no bytes.
     let read = (shown.bytes_read > 0 || machine.is_none()).then(|| format!(", {} read", human::size(shown.bytes_read)));
     human::plain(&format!(
         "restored {} of point {} to {}:{}: {} of disk{}, in {}{}",

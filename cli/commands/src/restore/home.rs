@@ -27,7 +27,7 @@ use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
 
-/// How many damaged ranges the text names. `--json` has all.
+/// Maximum number of damaged ranges in text output. `--json` has all.
 const DAMAGE_SHOWN: usize = 20;
 
 #[derive(Serialize)]
@@ -69,7 +69,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
         .ok_or_else(|| CliError::usage("name the target with --to PATH"))?;
     let vault = app.open_for_reading("restore", None).await?;
     limits::keep(app, args.limit, &vault.url).await;
-    // The store may be far away, so it is also asked now what was moved.
+    // The store may have high latency, so list the relocations of garbage collection concurrently.
     let (points, ()) = join(app.points(&vault), vault.reader.moves().list()).await;
     let points = points?;
     let manifest = &app.resolve(&points, point)?.manifest;
@@ -110,8 +110,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs, point: &str) -> Result<An
     Ok(answer.with_code_if(damaged, Code::Damage))
 }
 
-/// Notes in the node's audit trail that this process restores a point. If the node cannot do that, the restore prints a
-/// warning and goes on.
+/// Records this restore in the node's audit trail. A failure to do so only prints a warning.
 async fn note(app: &App, args: &RestoreArgs, to: &Path, manifest: &Manifest) {
     let Some(node) = app.node_of_home() else { return };
     let path = std::path::absolute(to).unwrap_or_else(|_| to.to_owned());
@@ -129,7 +128,7 @@ async fn note(app: &App, args: &RestoreArgs, to: &Path, manifest: &Manifest) {
     }
 }
 
-/// Restores the disks side by side, with one line of progress.
+/// Restores the disks concurrently, with one progress bar.
 async fn restore_disks(
     app: &App,
     args: &RestoreArgs,
@@ -164,7 +163,7 @@ async fn restore_disks(
         .collect())
 }
 
-/// If a part of the point is missing or wrong, that is damage and not a mistake of the person.
+/// Reports a missing or corrupt part of the point as damage, not as a user error.
 fn as_damage(error: CliError, manifest: &Manifest) -> CliError {
     if is_lost(&error) {
         let what = format!("point {} of {}", manifest.point, manifest.item_name);

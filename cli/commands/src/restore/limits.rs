@@ -1,4 +1,4 @@
-//! Limits for a restore that this process does itself: those of its options, and those that the home's node has for the store and this host.
+//! Bandwidth limits for an in-process restore: those from its options, and the node's limits for the store and this host.
 //!
 //! No coordinator knows about this restore, so it gets no share of a limit. It may use the whole limit, in addition to the node's jobs.
 
@@ -9,7 +9,7 @@ use crate::app::App;
 use crate::args::OwnLimitArgs;
 use crate::limit::own_rates;
 
-/// Applies the present limits. If the node cannot report them, the restore prints a warning and goes on.
+/// Applies the current limits. If the node cannot report them, the restore prints a warning and continues.
 pub(super) async fn keep(app: &App, own: OwnLimitArgs, url: &str) {
     let listed = match app.node_of_home() {
         None => Vec::new(),
@@ -28,7 +28,7 @@ pub(super) async fn keep(app: &App, own: OwnLimitArgs, url: &str) {
     app.disks.set(disks);
 }
 
-/// The lowest limits that count for the store and for the disks of this host. The node knows only one worker and one host, and both are this one.
+/// The lowest limits for the store and for the local disks. A standalone node has one worker and one host, so all their limits apply.
 fn lowest(limits: &[LimitRow], url: &str) -> (Rates, Rates) {
     let (mut store, mut disks) = (Rates::NONE, Rates::NONE);
     for limit in limits {
@@ -52,9 +52,9 @@ fn rates(rule: &LimitRule) -> Rates {
     Rates {
         upload: rule.upload,
         download: rule.download,
-        // Thousandths.
+        // The unit is thousandths of a request.
         requests: rule.requests.map(|requests| u64::from(requests) * 1000),
-        // This limits jobs, and the restore is none.
+        // Concurrency limits apply to jobs, and this restore is not a job.
         concurrency: None,
     }
 }

@@ -1,4 +1,4 @@
-//! Shows what a restore would do: the answer to `--dry-run`, in a home and in a cluster.
+//! The output of `tresor restore --dry-run`, in standalone mode and in a cluster.
 
 use serde::Serialize;
 use tresor_proto::v1::{DiskPlan, RestorePlan};
@@ -22,9 +22,9 @@ struct DiskPreview {
     /// `new`, `replace`, `clone` or `in place`.
     way: String,
     bytes_needed: u64,
-    /// None if the file system does not say.
+    /// None if the file system does not report it.
     bytes_free: Option<u64>,
-    /// None if the worker is of an earlier version.
+    /// None if the worker runs an earlier version.
     bytes_written: Option<u64>,
 }
 
@@ -38,21 +38,21 @@ pub(super) struct PreviewShown {
     item: String,
     dry_run: bool,
     disks: Vec<DiskPreview>,
-    /// None if that is unknown.
+    /// The estimated duration, if known.
     seconds: Option<u64>,
-    /// Why it would not begin.
+    /// Why the restore would be refused.
     refused: Option<String>,
     hint: Option<String>,
     warnings: Vec<String>,
 }
 
-/// Of which point the plan is.
+/// The point that a plan restores.
 pub(super) struct Of {
     pub(super) point: String,
     pub(super) item: String,
-    /// When it was made, in the zone of its policy.
+    /// The point's creation time, in the zone of its policy.
     pub(super) time: String,
-    /// A machine runs on the disks before they are complete.
+    /// Instant recovery: the VM runs before its disks are fully restored.
     pub(super) starts_now: bool,
 }
 
@@ -74,7 +74,6 @@ fn disk(disk: DiskPlan) -> DiskPreview {
     }
 }
 
-/// Answers with a plan.
 pub(super) fn answer(app: &App, of: Of, plan: RestorePlan) -> Answer {
     let shown = PreviewShown::new(of, plan);
     app.screen.answer(&shown, || shown.text())
@@ -96,7 +95,6 @@ impl PreviewShown {
         }
     }
 
-    /// For people.
     pub(super) fn text(&self) -> String {
         let mut text = format!(
             "would restore {} as of {} (point {}):",

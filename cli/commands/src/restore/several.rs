@@ -22,13 +22,12 @@ use crate::point::named_point;
 use crate::screen::Answer;
 use crate::signals::Interrupts;
 
-/// How often to look at jobs of a node that runs for one command, and at others.
+/// Poll intervals for jobs: this one if the node runs for a single command, otherwise `LOOK`.
 const LOOK_CLOSELY: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_secs(1);
-/// Digits of a point that tell it from others.
+/// Digits of a point id used to make a name unique.
 const POINT_DIGITS: usize = 8;
 
-/// What is restored of an item.
 pub(super) struct Wanted {
     pub(super) point: String,
     pub(super) item: String,
@@ -40,7 +39,7 @@ pub(super) struct NotBegun {
     why: String,
 }
 
-/// What the arguments mean.
+/// The points that the arguments select.
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) wanted: Vec<Wanted>,
@@ -116,7 +115,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
                 app.awaits(job.id);
                 jobs.push(job);
             }
-            // The others are restored all the same: on the day of a disaster, one machine in the way stops no other.
+            // Restore the others anyway: in a disaster, one conflicting VM must not block the rest.
             Err(ClusterError::Refused(refusal)) => shown.refused.push(not_begun(app, item, refusal.message.clone())),
             Err(error) => return Err(error).doing(|| format!("could not restore {}", human::plain(&item))),
         }
@@ -139,7 +138,7 @@ pub(super) async fn run(app: &App, args: &RestoreArgs) -> Result<Answer, CliErro
     })
 }
 
-/// Notes that an item is not restored, and goes on with the others.
+/// Prints why an item is not restored, and returns that for the output.
 pub(super) fn not_begun(app: &App, item: String, why: String) -> NotBegun {
     let (shown, why_shown) = (human::plain(&item), human::plain(&why));
     app.screen
@@ -154,11 +153,10 @@ struct PlansShown {
     refused: Vec<NotBegun>,
     #[serde(flatten)]
     left_out: LeftOut,
-    /// Why not all of them can be done, though each could alone.
+    /// Set if each restore fits into the free space alone, but not all together.
     warning: Option<String>,
 }
 
-/// Shows what all of these restores would do.
 async fn preview(
     app: &App,
     cluster: &Cluster,
@@ -192,7 +190,7 @@ async fn preview(
     Ok(answer.with_code_if(failed, Code::Failed))
 }
 
-/// Whether restores that go to one place need more together than is free there. Each plan only looks at its own disks.
+/// Warns if the restores together need more than the target's free space. Each plan checks only its own disks.
 fn lacks_room(plans: &[(plan::Of, RestorePlan)]) -> Option<String> {
     let disks = plans.iter().flat_map(|(_, plan)| &plan.disks);
     let free = disks.clone().filter_map(|disk| disk.bytes_free).min()?;
@@ -203,7 +201,7 @@ fn lacks_room(plans: &[(plan::Of, RestorePlan)]) -> Option<String> {
     })
 }
 
-/// The name of what comes back of an item. Items of two vaults may have one name, and long names may be cut alike: then the next one's point is in front.
+/// A unique target name for an item. Names can collide across vaults or after truncation; the later one gets its point id as a prefix.
 fn name_apart(taken: &mut BTreeSet<String>, point: &str, item: &str) -> String {
     if taken.insert(folder_name(item)) {
         return item.to_owned();
@@ -214,7 +212,7 @@ fn name_apart(taken: &mut BTreeSet<String>, point: &str, item: &str) -> String {
     name
 }
 
-/// The points that a person named, each once.
+/// Resolves the points that the user named, without duplicates.
 async fn named(app: &App, cluster: &Cluster, points: &[String]) -> Result<Vec<Wanted>, CliError> {
     let mut wanted: Vec<Wanted> = Vec::new();
     for text in points {
@@ -231,7 +229,7 @@ async fn named(app: &App, cluster: &Cluster, points: &[String]) -> Result<Vec<Wa
     Ok(wanted)
 }
 
-/// Waits until all jobs have ended, and shows how far they are together.
+/// Waits until all jobs have ended, and shows their combined progress.
 async fn wait(app: &App, cluster: &Cluster, mut jobs: Vec<Job>) -> Result<Vec<Job>, CliError> {
     let mut signals = Interrupts::listen()?;
     let bar = app.screen.follow(&human::many(jobs.len(), "restore"));
@@ -256,16 +254,16 @@ async fn wait(app: &App, cluster: &Cluster, mut jobs: Vec<Job>) -> Result<Vec<Jo
     }
 }
 
-/// What the person has read of a job.
+/// The notices already printed for a job.
 #[derive(Default)]
 struct Heard {
-    /// Failed attempts.
+    /// Number of failed attempts reported.
     attempts: usize,
-    /// How to start its machine.
+    /// Whether the QEMU options for its VM were printed.
     options: bool,
 }
 
-/// Looks at all jobs that have not ended, and then waits a moment if there still are any.
+/// Polls all unfinished jobs, then sleeps if any remain.
 async fn look(
     app: &App,
     cluster: &Cluster,
@@ -292,11 +290,11 @@ async fn look(
     Ok(())
 }
 
-/// Ends the jobs that cannot go on without this process. ◆ Others go on: a machine may run on their disks already.
+/// Ends the jobs that depend on this process. ◆ The others continue, because a VM may already run on their disks.
 async fn let_go(app: &App, cluster: &Cluster, jobs: &[Job]) -> Result<(), CliError> {
     let mut left = Vec::new();
     for job in jobs.iter().filter(|job| !has_ended(job)) {
-        // Its machine may have started since the last look.
+        // Fetch the job again: its VM may have started since the last poll.
         let is_done_here = app.is_node() && ends_with_command(app, &cluster.get_job(job.id).await?);
         match is_done_here {
             true => cluster.end_job(job.id).await?,

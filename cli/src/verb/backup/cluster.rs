@@ -32,7 +32,7 @@ use crate::verb::places::{name_formats, parse_placed_disks, wire_disks};
 use crate::verb::shown::{how_read, some};
 use crate::verb::vault::{has_other_main, make_ready};
 
-/// How many jobs of an item to search for one that an earlier command left.
+/// How many of an item's jobs to search for a leftover of an earlier command.
 const LEFT_MAX: usize = 100;
 
 #[derive(Serialize)]
@@ -40,18 +40,17 @@ struct DiskShown {
     name: String,
     size: u64,
     root: String,
-    /// Of a machine: "changes", or why all of it was read.
+    /// For a VM: "changes" for an incremental read, or the reason for a full read.
     read: Option<String>,
 }
 
-/// A store of the point's vault.
 #[derive(Serialize)]
 struct StoreShown {
     store: u32,
     url: String,
-    /// It can restore the point alone. The others get the point later.
+    /// Whether this store alone can restore the point. Other stores get the point later, by replication.
     whole: bool,
-    /// Since when it has not answered.
+    /// Since when the store has been unreachable.
     away_since: Option<String>,
 }
 
@@ -66,7 +65,7 @@ struct BackupShown {
     /// None if the cluster no longer has the details.
     live: Option<bool>,
     disks: Option<Vec<DiskShown>>,
-    /// Only of a vault with several stores.
+    /// Present only if the vault has several stores.
     #[serde(skip_serializing_if = "Option::is_none")]
     stores: Option<Vec<StoreShown>>,
     job: u64,
@@ -88,7 +87,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: &BackupArgs) -> Resu
     result.map(|(answer, _)| answer)
 }
 
-/// Writes the metrics of a backup, if the settings name a file for them. If that fails, the backup still counts.
+/// Writes a backup's metrics to the configured file, if any. A failure here does not fail the backup.
 pub(crate) fn leave_metrics(app: &App, begun: Instant, ended: Result<Option<Counts>, &CliError>) {
     let Some(path) = app.settings.metrics_file.value.as_deref() else {
         return;
@@ -143,10 +142,10 @@ async fn make(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<(Answer
     for warning in warnings.filter(|_| !app.is_node()) {
         app.screen.say(&format!("warning: {}", human::plain(warning)));
     }
-    // The point exists, even if this question fails.
+    // The point exists, even if this lookup fails.
     let point = cluster.get_point(&job.point).await.ok();
     let vault = match &point {
-        // A vault with one store has no number for it.
+        // `whole_in` is empty for a vault with a single store.
         Some(point) if !point.whole_in.is_empty() => cluster.get_vault(&point.vault).await.ok(),
         _ => None,
     };
@@ -161,8 +160,8 @@ async fn make(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<(Answer
     Ok((answer, counts))
 }
 
-/// Starts the job. If this process runs the node, it first ends a backup of this item that an earlier process left,
-/// because that one may have had other options. A backup that waits for the vault's key in a running node goes first.
+/// Starts the job. If this process runs the node, it first cancels this item's leftover backup, which may have had other options.
+/// A backup that waits for the vault's key in a running node runs first.
 async fn start(app: &App, cluster: &Cluster, request: StartBackupRequest) -> Result<Job, CliError> {
     let lends_key = app.seat().is_some_and(|seat| !seat.lent().is_empty());
     if app.is_node() || lends_key {
@@ -264,11 +263,11 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
         && cluster.is_of_home()
         && app.settings.vault.origin != Origin::Default
     {
-        // The person named this vault, so the item may exist in another vault, too.
+        // The user chose this vault explicitly, so allow the item to exist in another vault, too.
         let also = ProtectItemRequest {
             spec: Some(spec.clone()),
             also: true,
-            // Every item that a backup by hand adds has no policy, because nobody asked for a schedule.
+            // An item that a manual backup adds gets no policy, because the user asked for no schedule.
             no_policy: true,
             ..Default::default()
         };
@@ -278,8 +277,8 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
     Ok(request)
 }
 
-/// Whether the item exists. Refuses disks that differ from those of a protected item, because the cluster would back up
-/// the saved ones. In a home it refuses other files only if the person did not name the item.
+/// Whether the item exists. Rejects disks that differ from a protected item's, because the cluster would back up the saved ones.
+/// In standalone mode it rejects other files only if the user did not name the item.
 async fn is_known(
     app: &App,
     cluster: &Cluster,
@@ -308,7 +307,7 @@ async fn is_known(
         return Ok(true);
     }
     if cluster.is_of_home() && known.policy.is_empty() {
-        // The item has the disks of the last backup by hand. No schedule uses them, so this backup may replace them.
+        // The item has the disks of the last manual backup. No schedule uses them, so this backup may replace them.
         let changed = UpdateItemRequest {
             name: id,
             spec: Some(ItemSpec {
@@ -352,12 +351,12 @@ fn is_same(known: &ItemSpec, asked: &ItemSpec) -> bool {
     is_there(known, asked) && ways && known.disks == asked.disks
 }
 
-/// Whether the known disks may be on that host.
+/// Whether the saved disks may be on the requested host.
 fn is_there(known: &ItemSpec, asked: &ItemSpec) -> bool {
     known.host.is_empty() || known.host == asked.host
 }
 
-/// Stores that have the point, and those that get it.
+/// The stores that have the point or will receive it.
 fn stores_of(point: &Point, vault: Vault) -> Vec<StoreShown> {
     let shown = |store: Store| StoreShown {
         store: store.number,
@@ -370,7 +369,7 @@ fn stores_of(point: &Point, vault: Vault) -> Vec<StoreShown> {
     stores.map(shown).collect()
 }
 
-/// `vault` is that of the point, if it has several stores.
+/// `vault` is the point's vault, and is set only if it has several stores.
 fn shown(job: Job, point: Option<Point>, vault: Option<Vault>) -> BackupShown {
     let counts = Counts::from(job.counts.unwrap_or_default());
     let point = point.unwrap_or_default();
@@ -406,7 +405,7 @@ fn shown(job: Job, point: Option<Point>, vault: Option<Vault>) -> BackupShown {
     }
 }
 
-/// In which stores the point is: `whole in 1 of 2; s3://far/main gets it later`.
+/// The point's replication status: `whole in 1 of 2; s3://far/main gets it later`.
 fn stores_text(stores: &[StoreShown]) -> String {
     let whole = stores.iter().filter(|store| store.whole).count();
     let mut text = format!("whole in {whole} of {}", stores.len());

@@ -1,4 +1,4 @@
-//! Checks `tresor backup` in a home before it asks the node.
+//! Validates `tresor backup` in standalone mode, before the request to the node.
 
 use tresor_worker::WorkerError;
 use tresor_worker::home::{HomeError, MAIN};
@@ -11,7 +11,7 @@ use crate::human;
 use crate::verb::disks::{item_name, why_no_disk};
 use crate::verb::places::parse_placed_disks;
 
-/// Refuses a vault that the person named but this home does not have. Only `main` is made automatically.
+/// Rejects a named vault that this home does not have. Only `main` is created automatically.
 fn check_vault(app: &App) -> Result<(), CliError> {
     let setting = &app.settings.vault;
     if setting.origin == Origin::Default || setting.value == MAIN {
@@ -47,7 +47,7 @@ pub(crate) fn check(app: &App, args: &BackupArgs, has_node: bool) -> Result<(), 
     check_vault(app)
 }
 
-/// Refuses mistakes that do not depend on the worker, and disks that are missing on this host.
+/// Rejects invalid arguments that need no worker to detect, and disks that are missing on this host.
 fn check_disks(app: &App, args: &BackupArgs) -> Result<(), CliError> {
     let disks = parse_placed_disks(&args.disks, None)?.there;
     if !disks.is_empty() {

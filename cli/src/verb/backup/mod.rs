@@ -1,4 +1,4 @@
-//! `tresor backup`. A worker makes the backup: one of a cluster, or that of the home's node.
+//! `tresor backup`. A worker runs the backup, either in a cluster or in the standalone node.
 
 mod cluster;
 mod home;

@@ -1,8 +1,7 @@
 //! Checks that disks belong to the item with their name.
 //!
-//! Without `--item`, the first disk names the item, and the file names the disk. So two machines whose disks have the
-//! same file name would become one item, and a restore might return the wrong machine. A person who names the item
-//! confirms that the machine is the same. Snapshots, for example, have another path every day.
+//! Without `--item`, the first disk's file name names the item. Two VMs with equal file names would become one item, and a restore might
+//! return the wrong VM. By naming the item, the user confirms that the VM is the same. Snapshots, for example, get a new path every day.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -24,15 +23,14 @@ fn is_one_file(one: &str, other: &str) -> bool {
     one == other || file(one).is_some_and(|found| file(other) == Some(found))
 }
 
-/// Whether there is certainly nothing at a path. If the program cannot look, something may be there.
+/// Whether a path definitely does not exist. Any other error, such as denied access, gives false.
 fn is_gone(path: &str) -> bool {
     std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }
 
-/// Refuses a disk if the item's disk with that name is another file. Callers use this only if nobody named the item.
+/// Rejects a disk if the item's disk of that name is another file. Callers use this only if the user did not name the item.
 ///
-/// If the former file is gone, the disk may have moved, and the backup goes on. It returns a note then, because a file
-/// system that is not mounted looks the same.
+/// If the former file is gone, the disk may have moved, so this only returns a note. An unmounted file system looks the same.
 pub(super) fn refuse_others(item: &str, known: &DiskPaths, disks: &DiskPaths) -> Result<Option<String>, CliError> {
     let others = disks.iter().filter_map(|(name, path)| {
         let known = known.get(name)?;

@@ -1,8 +1,8 @@
-//! Adds vaults to a home. The node makes or claims them, and the home keeps their keys and names.
+//! Adds vaults to a home. The node creates or claims them, and the home keeps their keys and names.
 //!
-//! The order is: the key file, the node's job, the home's copy of the claim, and last the vault's name. So nothing with a name is unfinished
-//! after an interruption. The next command that adds a vault of that name or at that place makes the node forget what the interrupted
-//! one had begun. If the vault is in the store by then, that command takes it over, and else it begins again.
+//! The write order is: the key file, the node's job, the home's copy of the claim, and last the vault's name. So an interruption never
+//! leaves a named vault unfinished. The next command that adds a vault with that name or URL makes the node forget the unfinished one.
+//! If the vault is in the store by then, that command takes it over. Otherwise it starts again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use crate::embedded::{Seat, ToLend};
 use crate::error::CliError;
 use crate::verb::{has_ended, wait, wait_done};
 
-/// How long to wait for another command that adds a vault. Making one takes two seconds more on some stores.
+/// How long to wait for another command that adds a vault. Creating one takes two seconds longer on some stores.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How often to try to make the node forget a vault.
+/// Maximum attempts to make the node forget a vault.
 const FORGETS_MAX: u32 = 3;
 
 /// A vault that this command adds to the home. No other command adds one meanwhile.
@@ -41,11 +41,10 @@ pub(crate) struct Adding<'a> {
     left: Vec<String>,
 }
 
-/// What a new vault shall be.
 pub(crate) struct NewVault {
     pub(crate) profile: Profile,
     pub(crate) region: String,
-    /// None makes a key file in the home.
+    /// None creates a key file in the home instead.
     pub(crate) passphrase: Option<Zeroizing<String>>,
 }
 
@@ -82,7 +81,7 @@ impl<'a> Adding<'a> {
         self.left.contains(&vault.to_string())
     }
 
-    /// Makes the node forget a vault that has no name here. Its objects stay.
+    /// Makes the node forget a vault that has no name in the home. Its objects stay in the store.
     async fn forget(&self, id: &str) -> Result<(), CliError> {
         let asked = ListJobsRequest {
             vault: id.to_owned(),
@@ -99,17 +98,17 @@ impl<'a> Adding<'a> {
             }
             tries += 1;
             match self.node.remove_vault(id).await {
-                // The node may have begun a catalogue meanwhile.
+                // The node may have started a catalogue job meanwhile.
                 Err(ClusterError::Refused(_)) if tries < FORGETS_MAX => {}
                 forgotten => return Ok(forgotten.map(drop)?),
             }
         }
     }
 
-    /// Lets the node make the vault at `url`.
+    /// Has the node create the vault at `url`.
     ///
-    /// The key is durable before the node hears of the vault. The node gets what the disk has: so whatever becomes of this command, the
-    /// home's key file opens the vault. Of a passphrase the node gets only what it comes to, in memory.
+    /// The key is durable before the node learns of the vault, and the node gets the key as read back from disk. So the home's key file
+    /// opens the vault even if this command crashes. For a passphrase, the node gets only the derived key, in memory.
     pub(crate) async fn make(&self, url: String, new: NewVault) -> Result<VaultEntry, CliError> {
         let id = VaultId::random();
         let mut request = CreateVaultRequest {
@@ -156,12 +155,12 @@ impl<'a> Adding<'a> {
         }
     }
 
-    /// Lets the node claim the vault, with all points in it. Whoever held it can no longer write to it.
+    /// Has the node claim the vault with all its points. This fences the previous owner, which can no longer write.
     ///
-    /// The node gets the key in memory, unless a key file opens the vault. The home keeps that file.
+    /// If a key file opens the vault, the home keeps that file. Otherwise the node gets the key only in memory.
     pub(crate) async fn take_over(&self, open: &OpenVault) -> Result<VaultEntry, CliError> {
         let (home, id) = (self.home, open.vault.id);
-        // If the key only allows reading, fail now.
+        // Fail early on a read-only key.
         open.vault.cutter()?;
         let entry = self.entry(id, open.url.clone());
         Box::pin(home::settle_key(home, &entry, &self.app.stores)).await?;
@@ -188,7 +187,7 @@ impl<'a> Adding<'a> {
                 let claim = self.node.get_vault(&id).await?.claim;
                 save_claim(self.app, self.home, entry, claim).await
             }
-            // The node ends with this command, or the person left the job to it.
+            // Keep the vault: the node ends with this command, or the user left the job running.
             Err(CliError::Interrupted) => Err(CliError::Interrupted),
             Err(error) => {
                 if let Err(forgetting) = Box::pin(self.forget(&id)).await {

@@ -2,8 +2,8 @@
 //!
 //! `Verb::needs` says what each verb needs. [`enter`] then runs the node in this process, or finds the process that runs it.
 //!
-//! Names and keys of vaults stay in the home. The node makes and claims the vaults (`adding`), and takes over those that it does not
-//! know (`vaults`). The home then uses the node's claim, so a command may make the next keys of a vault. The node opens a vault with the
+//! Vault names and keys stay in the home. The node creates and claims the vaults (`adding`), and takes over those that it does not
+//! know (`vaults`). The home then uses the node's claim, so a command may generate a vault's next keys. The node opens a vault with the
 //! home's key file. Without that file, the command lends the node the key.
 
 mod adding;
@@ -29,11 +29,11 @@ pub(super) use vaults::{DELETING, adopt, adopt_all, follow_stores, keep_adopting
 
 /// How long to wait for a process that holds the lock but has no socket. It is just starting or stopping.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The same for commands that only read. A restore then goes on without the node.
+/// The same timeout for read-only commands. A restore then continues without the node.
 const PATIENCE_TO_READ: Duration = Duration::from_secs(3);
 
-/// Runs the node of this home in this process, or finds the process that runs it. Does nothing if the verb needs no
-/// node: it means another cluster, or only reads a vault with its own key.
+/// Runs this home's node in-process, or finds the process that runs it. Does nothing if the verb needs no node, because it
+/// targets another cluster or only reads a vault with its own key.
 pub(super) async fn enter(app: &App, verb: &Verb) -> Result<(), CliError> {
     let row = verb.needs();
     if row.wants == Wants::Nothing
@@ -117,8 +117,8 @@ async fn become_or_find(app: &App, row: Needs<'_>, place: &Place, is_made: bool)
     }
 }
 
-/// Makes the node manage the vault that the verb needs. It leaves other vaults alone, because their stores may be away.
-/// Returns false if the command should read the vault by itself, because the node does not manage it yet.
+/// Makes the node manage the vault that the verb needs. It leaves other vaults alone, because their stores may be offline.
+/// Returns false if the command should read the vault directly, because the node does not manage it yet.
 async fn settle(app: &App, row: Needs<'_>, is_new: bool) -> Result<bool, CliError> {
     let (home, node) = (app.home("node")?, app.node_of_home());
     let node = node.expect("it was entered before");
@@ -126,7 +126,7 @@ async fn settle(app: &App, row: Needs<'_>, is_new: bool) -> Result<bool, CliErro
     if is_for_node {
         app.screen.note(MADE);
     }
-    // A protected item needs a vault. Its disks need a host, and the node knows the host when its worker has taken over a vault.
+    // A protected item needs a vault. Its disks need a host, which the node knows once its worker has taken over a vault.
     if (is_for_node || row.vaults == Vaults::Meant) && home.vaults()?.is_empty() {
         Box::pin(super::first_vault(app, &home)).await?;
     }
@@ -169,7 +169,7 @@ fn meant_vault(app: &App, home: &Home, row: Needs<'_>) -> Result<Option<String>,
     }
 }
 
-/// Whether the verb can do without the node. Either the vault does not exist, or the verb only reads it with a key that the node does not have.
+/// Whether the verb can skip the node: the vault does not exist, or the verb only reads it with a key that the node lacks.
 fn reads_directly(app: &App, row: Needs<'_>) -> Result<bool, CliError> {
     if !matches!(row.vaults, Vaults::All | Vaults::There(_)) {
         return Ok(false);

@@ -1,10 +1,10 @@
-//! Lets the node of a moved home go on, with its policies, items and points.
+//! Resumes the node of a moved home, with its policies, items and points.
 //!
-//! A copied home looks the same as a moved one. But then two nodes would write under one claim, and neither would see what the other
-//! removes. So a node is bound to its place (`embedded/place`). Binding it to a new place claims every vault again, with the highest rank.
-//! The store then refuses a copy that goes on elsewhere: a backup checks the claims before it reads, and again before its point counts.
+//! A copied home looks the same as a moved one. But then two nodes would write under one claim, and neither would see the other's deletions.
+//! So a node is bound to its location (`embedded/place`). Binding it to a new location claims every vault again, with the highest rank.
+//! This fences a copy that runs elsewhere: a backup checks the claims before it reads, and again before it commits its point.
 //!
-//! The last step saves the new place. If the command is interrupted, the home still refuses to write, and the same
+//! The last step saves the new location. After an interruption the home still refuses to write, and the same
 //! command continues with the remaining vaults. So several runs can claim vaults with different passphrases.
 
 use std::collections::BTreeSet;
@@ -23,13 +23,11 @@ use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::verb::wait_done;
 
-/// What other processes read about this one in the lock of the node.
+/// The verb that other processes see in the node's lock.
 const VERB: &str = "node take-over";
 
-/// Binds the node to the home's present place. Returns the vaults that it claimed again.
-///
-/// # Errors
-/// By cause. One vault that cannot be claimed now is an error, because a copy of the home could go on writing to it.
+/// Binds the node to the home's current location, and returns the vaults that it claimed again.
+/// Fails if any vault cannot be claimed now, because a copy of the home could keep writing to it.
 pub(crate) async fn take_over(app: &App, home: &Home, place: &Place) -> Result<Vec<String>, CliError> {
     let lock = become_node(place, &app.screen).await?;
     // The node must start nothing by itself before all vaults are claimed.
@@ -60,10 +58,10 @@ pub(crate) async fn take_over(app: &App, home: &Home, place: &Place) -> Result<V
     Ok(claimed.into_iter().map(|(name, _)| name).collect())
 }
 
-/// A vault at the place that its node knows. Another store may have taken the place of the one that the home knows, and no command has noted that yet.
+/// Updates a vault's entry to the store that the node knows. Another store may have replaced the home's one before a command recorded that.
 ///
-/// ◆ Otherwise the node would go on in a store that lacks the newest points. `old` is the folder of the home before it was moved with the stores in it, and
-/// `known` are the stores of the vault.
+/// ◆ Otherwise the node would continue in a store that lacks the newest points. `old` is the home's directory before it was moved
+/// with the stores in it. `known` are the vault's stores.
 fn where_it_lies(home: &Home, old: &str, known: &[String], entry: VaultEntry) -> Result<VaultEntry, CliError> {
     let Some(main) = known.first() else { return Ok(entry) };
     if known.contains(&entry.url) || has_moved(home, &entry, main)? {
@@ -84,7 +82,7 @@ fn where_it_lies(home: &Home, old: &str, known: &[String], entry: VaultEntry) ->
 
 /// Starts to claim a vault of the node. None if the node does not manage it.
 async fn claim_anew(app: &App, home: &Home, host: &Host, entry: &VaultEntry) -> Result<Option<JobId>, CliError> {
-    // An earlier run may have put the claim without telling the log. Then the same job goes on, and the claim that it finds is ours.
+    // An earlier run may have written the claim without logging it. The same job then continues, and the claim that it finds is ours.
     if let Some(job) = host.claiming(entry.id) {
         return Ok(Some(job));
     }

@@ -1,14 +1,13 @@
 //! Makes the node manage the vaults of its home.
 //!
-//! The node makes the vaults of its home (`adding`). It takes over those that it does not know: an earlier version made them without
-//! a node, or the node was lost. Each step depends only on what the node and the home know now. So after an interruption any later
-//! command can continue: it takes an unknown vault over, waits for a claim that is being made, and copies the node's claim into the home.
+//! The node creates the vaults of its home (`adding`). It takes over unknown ones: an earlier version created them without a node, or the
+//! node was lost. Each step depends only on the current state of node and home, so any later command can resume after an interruption.
+//! It takes over an unknown vault, waits for a claim in progress, and copies the node's claim into the home.
 //!
-//! If only a passphrase opens a vault, a person has to help. Their command opens the vault, and lends the node the key
-//! while it runs. Later jobs in that vault wait for the next such command.
+//! If only a passphrase opens a vault, a user's command must open it and lend the node the key while it runs.
+//! Later jobs in that vault wait for the next such command.
 //!
-//! Several commands may do this at the same time. Each continues what another one has begun. If the node refuses a step
-//! because another command was faster, the command looks again.
+//! Several commands may do this concurrently, each continuing the others' work. A command that loses a race reads the state again.
 
 use std::time::Duration;
 
@@ -33,9 +32,9 @@ pub(super) const JOBS_MAX: usize = 100;
 /// How long to wait for another command of this home that saves the same claim. Saving it writes two files.
 const BUSY_PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(30);
-/// When `tresor node start` first tries again to get vaults that it could not get at its start.
+/// Delay before `tresor node start` first retries the vaults that it could not adopt at startup.
 const AGAIN_FIRST: Duration = Duration::from_secs(15);
-/// The longest pause between those tries. A store may be away for days, and the audit trail notes each try.
+/// Maximum delay between those retries. A store may be offline for days, and the audit trail records each one.
 const AGAIN_LONGEST: Duration = Duration::from_secs(15 * 60);
 
 /// How long a command waits for the catalogue of a vault whose key it lends. Without the key nobody can write it later.
@@ -50,10 +49,7 @@ pub(crate) async fn adopt(app: &App, home: &Home, cluster: &Cluster, name: &str)
     adopting.doing(|| format!("could not let the node manage vault {}", human::plain(name)))
 }
 
-/// Lends the node the key of a vault until this command ends. Does nothing if the home or `tresor node start` provides the key.
-///
-/// # Errors
-/// If the vault cannot be opened, or the key only allows reading, or the node refuses the key.
+/// Lends the node a vault's key until this command ends, unless the home or `tresor node start` provides it. Fails on a read-only key.
 pub(crate) async fn lend(app: &App, home: &Home, cluster: &Cluster, name: &str) -> Result<(), CliError> {
     let entry = home.vault(name)?;
     let Some(seat) = app.seat().filter(|seat| !seat.lent().contains(&entry.id)) else {
@@ -61,7 +57,7 @@ pub(crate) async fn lend(app: &App, home: &Home, cluster: &Cluster, name: &str) 
     };
     let known = known(cluster, &entry).await?;
     if known.as_ref().is_some_and(|vault| vault.state == DELETING) {
-        // Its keys may be gone.
+        // The vault's keys may already be deleted.
         return Ok(());
     }
     let has_it = match known.as_ref().map(|vault| vault.key.as_str()) {
@@ -82,8 +78,8 @@ pub(crate) async fn lend(app: &App, home: &Home, cluster: &Cluster, name: &str) 
         .await
 }
 
-/// Lends the node the new key of a vault that only passphrases open, because the `old` one opens it no longer. A `tresor node start` that lends the old one then
-/// goes on with the new one until it ends.
+/// Lends the node the new key of a passphrase-only vault, because the `old` key no longer opens it.
+/// A `tresor node start` that lends the old key then uses the new one until it exits.
 pub(crate) async fn lend_anew(app: &App, vault: VaultId, old: &Key, new: &Key) {
     let (Some(seat), Some(cluster)) = (app.seat(), app.node_of_home()) else {
         return;
@@ -97,12 +93,12 @@ pub(crate) async fn lend_anew(app: &App, vault: VaultId, old: &Key, new: &Key) {
         Ok(()) => app.screen.note(
             "the running node works with the new passphrase; write it also into the file that `tresor node start` reads",
         ),
-        // The change is done. Jobs of the vault wait for the next command that lends the key.
+        // The key change is complete. The vault's jobs wait for the next command that lends the key.
         Err(error) => tracing::warn!(%vault, error = error.chain(), "could not lend the node the new key"),
     }
 }
 
-/// Finishes an interrupted change of the home's key file. Whoever needs the vault hears why it does not open.
+/// Finishes an interrupted change of the home's key file. A failure is only logged; opening the vault later reports the error.
 pub(super) async fn settle_key(app: &App, home: &Home, entry: &VaultEntry) {
     if let Err(error) = Box::pin(home::settle_key(home, entry, &app.stores)).await {
         let error = CliError::from(error).chain();
@@ -114,7 +110,7 @@ pub(super) async fn settle_key(app: &App, home: &Home, entry: &VaultEntry) {
     }
 }
 
-/// As [`lend`], for all vaults that this command can open without asking somebody. Its passphrase may open only some of them.
+/// As [`lend`], for all vaults that this command can open without a prompt. Its passphrase may open only some of them.
 pub(super) async fn lend_all(app: &App, home: &Home, cluster: &Cluster) -> Result<(), CliError> {
     if app.secrets.is_at_hand() {
         for entry in home.vaults()? {
@@ -130,10 +126,7 @@ pub(super) async fn lend_all(app: &App, home: &Home, cluster: &Cluster) -> Resul
     Ok(())
 }
 
-/// Refuses a key of the command line that may not write to the vault. The node has another key, but the person wanted this one.
-///
-/// # Errors
-/// If the vault cannot be opened, or the key only allows reading.
+/// Rejects a read-only or wrong key on the command line. The node has another key, but the user asked for this one.
 pub(super) async fn check_key(app: &App, home: &Home, name: &str) -> Result<(), CliError> {
     let id = home.vault(name)?.id;
     let is_lent = app.seat().is_some_and(|seat| seat.lent().contains(&id));
@@ -144,8 +137,8 @@ pub(super) async fn check_key(app: &App, home: &Home, name: &str) -> Result<(), 
     Ok(())
 }
 
-/// Makes the node write the catalogues of vaults whose keys this command lends, because nobody else can. People with
-/// only the store and the key read there which points are held or removed.
+/// Makes the node write the catalogues of vaults whose keys this command lends, because that is impossible later.
+/// Users with only the store and the key learn from the catalogue which points are held or removed.
 pub(crate) async fn put_catalogues(app: &App) {
     let (Some(seat), Some(cluster)) = (app.seat(), app.node_of_home()) else {
         return;
@@ -202,7 +195,7 @@ async fn adopt_each(app: &App, home: &Home, cluster: &Cluster) -> Result<Vec<(St
     Ok(left)
 }
 
-/// Tries again to get the remaining vaults, until the caller drops this. A store may come back, or another home may let a vault go.
+/// Retries adopting the remaining vaults until this future is dropped. A store may come back, or another home may release a vault.
 /// Also finishes interrupted changes of key files.
 pub(crate) async fn keep_adopting(app: &App, home: &Home, cluster: &Cluster, mut left: Vec<(String, String)>) {
     let mut pause = AGAIN_FIRST;
@@ -231,7 +224,7 @@ pub(crate) async fn keep_adopting(app: &App, home: &Home, cluster: &Cluster, mut
     }
 }
 
-/// Notes in the home where a vault lies now. The home reads the vault there when its node, or one of the stores, is away.
+/// Records a vault's current stores in the home. The home reads the vault from them when the node or one store is offline.
 pub(crate) fn follow_stores(app: &App, cluster: &Cluster, vault: &v1::Vault) {
     if !cluster.is_of_home() {
         return;
@@ -244,7 +237,7 @@ pub(crate) fn follow_stores(app: &App, cluster: &Cluster, vault: &v1::Vault) {
         entry.map_or(Ok(()), |entry| follow(&home, &entry, vault))
     });
     if let Err(error) = noted {
-        // The next command notes it.
+        // The next command records them.
         tracing::info!(
             vault = vault.name,
             error = error.chain(),
@@ -253,7 +246,7 @@ pub(crate) fn follow_stores(app: &App, cluster: &Cluster, vault: &v1::Vault) {
     }
 }
 
-/// Whether the store that the home knows is the one at `known`, and has moved together with the home. The node learns of it when it claims the vault again.
+/// Whether the home's store is the one at `known`, moved together with the home. The node learns this when it claims the vault again.
 pub(super) fn has_moved(home: &Home, entry: &VaultEntry, known: &str) -> Result<bool, CliError> {
     let root = folder_url(home.root())?;
     let within = entry.url.strip_prefix(&root).filter(|within| within.starts_with('/'));
@@ -276,7 +269,7 @@ fn follow(home: &Home, entry: &VaultEntry, vault: &v1::Vault) -> Result<(), CliE
     }
 }
 
-/// Whether the node can answer a question about the vault `meant`. If the node does not manage that vault yet, only the manifests can.
+/// Whether the node can answer queries about the vault `meant`. If it does not manage that vault yet, the command must read the manifests.
 pub(super) async fn is_to_be_asked(
     app: &App,
     home: &Home,
@@ -290,7 +283,7 @@ pub(super) async fn is_to_be_asked(
         known.iter().any(|vault| vault.id == id && vault.state == READY)
     };
     let mut is_asked = true;
-    // For a vault without a key file a person has to name it and to help.
+    // Skip vaults without a key file: the user must name them and supply the key.
     let is_open = |entry: &&VaultEntry| !is_ready(entry) && home.has_key(entry.id);
     for entry in home.vaults()?.iter().filter(is_open) {
         let is_meant = entry.name == meant;
@@ -330,12 +323,12 @@ async fn adopt_one(app: &App, home: &Home, cluster: &Cluster, entry: &VaultEntry
         if vault.stores.is_empty() && has_moved(home, entry, &vault.url)? {
             return keep(app, home, entry, vault.claim).await;
         }
-        // Another store may have taken the place of the one that the home knows, while no command waited for that.
+        // Another store may have replaced the one that the home knows, while no command was waiting for that.
         follow_stores(app, cluster, vault);
         return keep(app, home, &home.vault(&entry.name)?, vault.claim).await;
     }
     if known_before.as_ref().is_some_and(|vault| vault.state == DELETING) {
-        // The node refuses whatever somebody wants to do there, and says why.
+        // The node rejects every operation on this vault, and says why.
         return Ok(());
     }
     if let Some(seat) = app.seat() {
@@ -392,7 +385,7 @@ pub(super) fn request(home: &Home, entry: &VaultEntry) -> Result<CreateVaultRequ
     })
 }
 
-/// The job that claims a vault: one that waits or runs. Otherwise starts the last one again.
+/// Returns the vault's queued or running claim job. Otherwise retries the last one.
 async fn claiming(cluster: &Cluster, vault: &v1::Vault) -> Result<v1::Job, CliError> {
     let asked = ListJobsRequest {
         vault: vault.name.clone(),
@@ -409,7 +402,7 @@ async fn claiming(cluster: &Cluster, vault: &v1::Vault) -> Result<v1::Job, CliEr
             ),
         ));
     };
-    // If it is done now, it ended while we looked.
+    // A job that is done has finished since the vault was listed.
     if !has_ended(&last) || last.state == "done" {
         return Ok(last);
     }
@@ -420,7 +413,7 @@ async fn claiming(cluster: &Cluster, vault: &v1::Vault) -> Result<v1::Job, CliEr
     }
 }
 
-/// Saves the node's claim as the home's own. Both belong to one user on one machine, and the node's state decides for both.
+/// Saves the node's claim as the home's own. Both belong to one user on one host, and the node's state is authoritative.
 async fn keep(app: &App, home: &Home, entry: &VaultEntry, number: u64) -> Result<(), CliError> {
     match home::kept_claim(home, entry.id)? {
         Some(kept) if kept.number == number => Ok(()),
@@ -440,7 +433,7 @@ pub(super) async fn save_claim(app: &App, home: &Home, entry: &VaultEntry, numbe
     }
 }
 
-/// Does something that needs a lock of this home. Waits while another command has the lock, but not longer than `patience`.
+/// Runs `act`, which needs a lock of this home. Retries for up to `patience` while another command holds the lock.
 pub(super) async fn when_free<T>(
     patience: Duration,
     mut act: impl FnMut() -> Result<T, ControlError>,

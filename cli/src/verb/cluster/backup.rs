@@ -1,6 +1,6 @@
 //! `tresor cluster backup`: writes the cluster's state into a new file.
 //!
-//! The file gets its name when it is completely on disk. So an interrupted backup never looks complete, and no existing file is replaced.
+//! The file gets its name only after fsync. So an interrupted backup never looks complete, and no existing file is replaced.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ async fn write(cluster: &Cluster, mut part: PartialFile) -> Result<u64, CliError
         let piece = match stream.message().await {
             Ok(Some(piece)) => piece.bytes,
             Ok(None) => break,
-            // All pieces show the state at one moment. Another try would get another moment.
+            // Do not retry: all pieces belong to one snapshot of the state, and a new stream would read another.
             Err(status) => return Err(ClusterError::Refused(Box::new(Refusal::from(&status))).into()),
         };
         part.file

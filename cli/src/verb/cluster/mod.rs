@@ -43,7 +43,7 @@ async fn confirm_key(app: &App) -> Result<Answer, CliError> {
     }))
 }
 
-/// Shows the clocks to the person before they confirm them.
+/// Shows the coordinators' clocks before the user confirms them.
 async fn confirm_clock(app: &App, args: &YesArgs) -> Result<Answer, CliError> {
     let cluster = app.need_cluster("cluster confirm-clock")?;
     let doing = || String::from("could not confirm the clock");

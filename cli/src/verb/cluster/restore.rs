@@ -45,13 +45,13 @@ struct KeyWritten {
     file: String,
 }
 
-/// What the person should know before they answer the question.
+/// The warning about incomplete catalogues, printed before the confirmation prompt.
 const CUT: &str = "\n\
                    warning: the catalogues had no room for everything. The workers will find missing points in the vaults, but items, policies and holds may be missing. A file of `tresor cluster backup` has all of them.";
 const RESTORING: &str = "could not restore the cluster";
 const RECOVERING: &str = "could not recover the cluster";
 
-/// Runs code that waits for disks on another thread.
+/// Runs blocking disk I/O on another thread.
 async fn waiting<T, E>(doing: &'static str, read: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, CliError>
 where
     T: Send + 'static,

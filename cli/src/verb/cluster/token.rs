@@ -20,7 +20,7 @@ pub(super) struct Kind {
     revoke: &'static str,
 }
 
-/// The token that a machine uses once, to join.
+/// The token that a worker or coordinator uses once, to join.
 pub(super) const JOIN: Kind = Kind {
     word: "join",
     list: "cluster join-token list",

@@ -1,4 +1,4 @@
-//! Files of points of a home, for its console. This process reads them, as `tresor files` does.
+//! File-level restore for the console in standalone mode. This process reads the files, as `tresor files` does.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ use crate::embedded::Seat;
 use crate::error::CliError;
 use crate::hint::hint;
 
-/// Pages that may wait for a point to be opened.
+/// Maximum number of queued requests to open a point.
 const WAITING_MAX: usize = 16;
 
-/// A page that wants a point.
+/// A request to open a point, with its reply channel.
 type Wish = (PointId, oneshot::Sender<Result<FilesAccess, Status>>);
 
 /// The points that this process has opened.
@@ -39,7 +39,7 @@ struct Trail(Arc<Seat>);
 #[async_trait]
 impl Notes for Trail {
     async fn note(&self, point: PointId, _: &str, seen: Seen) -> Result<(), (Kind, String)> {
-        // As for `tresor files`: who looks at names restores nothing.
+        // As in `tresor files`, listing names is not a restore and is not audited.
         let Seen::Contents(path) = seen else { return Ok(()) };
         let request = NoteRestoreRequest {
             idempotency_key: random_bytes::<16>().to_vec().into(),
@@ -72,7 +72,7 @@ impl HomeFiles {
         }
     }
 
-    /// What a page needs to read files of a point.
+    /// Returns the channel and access that a page needs to read a point's files.
     pub(super) async fn open(&self, point: &str) -> Result<(Channel, FilesAccess), Status> {
         let point = point
             .parse()
@@ -89,12 +89,12 @@ impl HomeFiles {
         Ok((self.here.channel(), access))
     }
 
-    /// Closes what nobody reads any more.
+    /// Closes idle points.
     pub(super) fn tidy(&self) {
         self.here.tidy();
     }
 
-    /// Opens what pages want, one after the other. It never ends.
+    /// Opens the requested points one at a time. Never returns.
     pub(super) async fn serve(&self, app: &App, node: &Cluster) {
         let mut waiting = self.waiting.lock().await;
         while let Some((point, reply)) = waiting.recv().await {
@@ -103,13 +103,13 @@ impl HomeFiles {
                 Some(access) => Ok(access),
                 None => Box::pin(self.open_here(app, node, point)).await,
             };
-            // The person may have gone on to another page.
+            // The user may have navigated away.
             let _ = reply.send(opened.map_err(|error| refused(&error)));
         }
     }
 
     async fn open_here(&self, app: &App, node: &Cluster, point: PointId) -> Result<FilesAccess, CliError> {
-        // Without the image the vault need not be opened.
+        // Look for the file-restore image first: without it, opening the vault is pointless.
         let image = image()?;
         let text = point.to_string();
         let vault = node.get_point(&text).await?.vault;

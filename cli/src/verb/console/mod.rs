@@ -31,9 +31,9 @@ use crate::error::CliError;
 use crate::screen::Answer;
 use files::HomeFiles;
 
-/// Where the console listens by default.
+/// The default listen address.
 const HERE: &str = "127.0.0.1:7424";
-/// How often to look whether a `tresor node start` waits for the node that this process runs.
+/// Poll interval for a `tresor node start` that waits to take over the in-process node.
 const LOOK: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
@@ -41,12 +41,12 @@ struct ConsoleShown {
     url: String,
 }
 
-/// The way of all who look.
+/// The upstream connection that all console users share.
 struct Line {
     cluster: Cluster,
-    /// This process's place at the node of its home, and the files of its points.
+    /// In standalone mode: the handle to the node, and the reader for its points' files.
     home: Option<(Arc<Seat>, HomeFiles)>,
-    /// Somebody got no answer from that node.
+    /// Notified when a request gets no response from that node.
     lost: Notify,
 }
 
@@ -78,13 +78,13 @@ impl Upstream for Line {
 }
 
 impl Line {
-    /// Finds out who runs the node now. A `tresor node start` that waits for it gets it.
+    /// Finds the process that runs the node now. Hands the node over to a waiting `tresor node start`.
     async fn settle(&self, is_lost: bool) {
         let Some((seat, files)) = &self.home else { return };
         files.tidy();
         let settling = async {
             if seat.hand_over().await? {
-                // It takes the lock within this time.
+                // The new process takes the lock within this time.
                 sleep(LOOK).await;
             } else if !is_lost {
                 return Ok::<_, CliError>(());
@@ -102,7 +102,7 @@ impl Line {
 async fn listen(args: &ConsoleArgs) -> Result<TcpListener, CliError> {
     let address = args.listen.as_deref().unwrap_or(HERE);
     let listener = match TcpListener::bind(address).await {
-        // Somebody else's console. The link says where this one is.
+        // Another console has the default port. The printed link shows the port chosen here.
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && args.listen.is_none() && !args.is_for_team() => {
             TcpListener::bind("127.0.0.1:0").await
         }
@@ -126,7 +126,7 @@ fn door(args: &ConsoleArgs, cluster: &Cluster) -> Result<Door, CliError> {
             "use --certificate and --key, or --behind-proxy; or log in with `tresor login`",
         )),
         false => Ok(Door::local(cluster.token())),
-        // There everybody would be the same local user, whatever token they show.
+        // Without tokens, every visitor would act as the same local user.
         true if !cluster.has_tokens() => Err(CliError::usage_hint(
             "a console for a team needs a cluster whose members sign in with tokens",
             "use --cluster HOST:PORT and --ca-fingerprint, or --cluster NAME after `tresor login`",
@@ -135,7 +135,6 @@ fn door(args: &ConsoleArgs, cluster: &Cluster) -> Result<Door, CliError> {
     }
 }
 
-/// The cluster that the person means.
 async fn cluster_of(app: &App, args: &ConsoleArgs) -> Result<Cluster, CliError> {
     let Some(fingerprint) = &args.ca_fingerprint else {
         return app.need_cluster("console");
@@ -178,7 +177,7 @@ pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError
         lost: Notify::new(),
     });
     if line.home.is_some() {
-        // Whoever opens the console wants to protect something, and that needs a vault.
+        // A user opens the console to protect something, which needs a vault.
         let home = app.home("console")?;
         if home.vaults()?.is_empty() {
             Box::pin(first_vault(app, &home)).await?;
@@ -229,7 +228,7 @@ pub(crate) async fn run(app: &App, args: ConsoleArgs) -> Result<Answer, CliError
             () = line.lost.notified() => true,
             () = sleep(LOOK) => false,
         };
-        // Not as a part of the choice above, which would drop a node that is about to end.
+        // Keep this outside the `select!`, which could cancel it and drop a node that is shutting down.
         line.settle(is_lost).await;
     };
     match served {

@@ -11,10 +11,9 @@ use crate::args::CoordinatorStartArgs;
 use crate::error::CliError;
 use crate::screen::Answer;
 
-/// Divides the leader's times, for tests that wait for a lease to end. No documentation names it, because on a real
-/// network leases would end while their workers live.
+/// Divides the leader's timeouts, for tests that wait for lease expiry. Undocumented: on a real network, live workers would lose leases.
 const FASTER: &str = "TRESOR_TEST_FASTER";
-/// Exempts leases from that, for tests in which none is to end. The value `long` lets them outlast any test.
+/// Exempts leases from that speed-up, for tests in which none may expire. The value `long` lets them outlast any test.
 const WHOLE_LEASES: &str = "TRESOR_TEST_WHOLE_LEASES";
 const LONG_MS: u64 = 30 * 60 * 1000;
 
@@ -73,7 +72,7 @@ pub(crate) async fn run(app: &App, args: CoordinatorStartArgs) -> Result<Answer,
             StartError::Removed => CliError::Removed,
             error => CliError::Process(
                 String::from("the coordinator has failed"),
-                // This is not an error of usage, so that systemd starts the service again until somebody has made the cluster.
+                // This is not a usage error, so that systemd restarts the service until the cluster has been created.
                 (!is_made && args.join.is_empty()).then_some(
                     "make a new cluster with `tresor cluster init`, or join an existing one with --join, --token-file and --address",
                 ),

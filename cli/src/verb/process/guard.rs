@@ -1,4 +1,4 @@
-//! `tresor worker guard`: looks after one machine while it is backed up. Its standard input is the socket of the worker that asks for that.
+//! `tresor worker guard`: supervises one VM during its backup. Its standard input is a socket to the requesting worker.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ use crate::signals::Interrupts;
 
 pub(crate) async fn run(app: &App) -> Result<Answer, CliError> {
     let stream = socket_of_worker("workers start their guards themselves")?;
-    // Only a worker that uses libvirt asks for a machine of it.
+    // Only a worker that uses libvirt requests a libvirt VM, so falling back to the system connection is safe.
     let machines = app.settings.machines.or_system();
     let libvirt = machines
         .hypervisor()
         .map(|virsh| Arc::new(virsh) as Arc<dyn Hypervisor>);
-    // A guest that is held is let go first, however often somebody asks.
+    // Catch every signal, so that a frozen or paused guest is always resumed before the process exits.
     let stop = CancellationToken::new();
     let (mut signals, asked) = (Interrupts::listen()?, stop.clone());
     let _listening = AbortOnDropHandle::new(tokio::spawn(async move {

@@ -18,7 +18,7 @@ use crate::config::read_text;
 use crate::embedded::failed;
 use crate::error::CliError;
 
-/// Refuses options that only a joining process needs, if `--join` names nobody.
+/// Rejects options that only a joining process needs, if `--join` is missing.
 fn check_joining(join: &[String], for_joining: &[(&str, bool)], example: &str) -> Result<(), CliError> {
     match for_joining.iter().find(|(_, is_given)| *is_given) {
         Some((option, _)) if join.is_empty() => Err(CliError::usage_hint(
@@ -29,21 +29,21 @@ fn check_joining(join: &[String], for_joining: &[(&str, bool)], example: &str) -
     }
 }
 
-/// The socket of the worker that started this process: its standard input. From here on the process does not end with that worker.
+/// Opens standard input as the socket to the parent worker, and detaches this process so that it outlives the worker.
 fn socket_of_worker(hint: &'static str) -> Result<UnixStream, CliError> {
     let not_by_hand = || CliError::usage_hint("standard input is not the socket of a worker", hint);
     let stream = std::io::stdin().as_fd().try_clone_to_owned();
     let stream = std::os::unix::net::UnixStream::from(stream.map_err(|_| not_by_hand())?);
     stream.peer_addr().map_err(|_| not_by_hand())?;
     let opened = stream.set_nonblocking(true).and_then(|()| UnixStream::from_std(stream));
-    // ◆ What ends the session of the worker does not end this process. If it leads a session already, that is so.
+    // ◆ Start a new session, so that this process survives the end of the worker's session. The call fails harmlessly for a session leader.
     let _ = rustix::process::setsid();
     opened.map_err(CliError::file("open", "standard input"))
 }
 
-/// What systemd's units write into the token file if nobody provided a token.
+/// The placeholder that the systemd units write into the token file if there is no token.
 const NO_TOKEN: &str = "none";
-/// The ending of a second token file, for tokens that do not come from /etc/credstore.
+/// The extension of a second token file, for tokens that do not come from /etc/credstore.
 const OTHER: &str = "other";
 
 /// Reads a join token from a file's first line.

@@ -64,7 +64,7 @@ pub(crate) async fn run(app: &App, args: NodeStartArgs) -> Result<Answer, CliErr
     let seat = Seat::new(&app.settings, &app.screen, &place, "node start", true, host.access());
     app.enter(seat);
     let cluster = app.need_cluster("node start")?;
-    // The node tries again to get vaults whose stores are away, and serves the others meanwhile.
+    // The node retries vaults whose stores are offline, and serves the others meanwhile.
     let left = tokio::select! {
         left = bootstrap::adopt_all(app, &home, &cluster) => left,
         () = cancel.cancelled() => Ok(Vec::new()),
@@ -83,7 +83,7 @@ pub(crate) async fn run(app: &App, args: NodeStartArgs) -> Result<Answer, CliErr
     if let Some(error) = ended {
         return Err(error);
     }
-    // A node that stops asks for nothing more, and needs no key.
+    // A stopping node makes no more requests, and needs no key.
     drop((app.leave_node(), cluster));
     host.leave(&app.screen, true, &BTreeSet::new()).await?;
     Ok(app

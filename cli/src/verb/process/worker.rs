@@ -23,7 +23,7 @@ use crate::config::{StoreTables, servers};
 use crate::error::CliError;
 use crate::screen::Answer;
 
-/// A worker for metrics and health checks.
+/// Exposes the worker's metrics and health checks.
 struct Watching(Arc<Metrics>);
 
 impl Watched for Watching {
@@ -40,7 +40,7 @@ impl Watched for Watching {
     }
 }
 
-/// The address of its metrics: the given one, or the usual port of this host, unless another worker uses that.
+/// Binds the metrics listener: to the given address, or to the default local port, or to a free port if that one is taken.
 async fn listen_for_metrics(address: Option<&str>) -> Result<TcpListener, CliError> {
     let cannot = |at: &str| {
         let doing = format!("could not listen on {at}");
@@ -57,10 +57,10 @@ async fn listen_for_metrics(address: Option<&str>) -> Result<TcpListener, CliErr
     }
 }
 
-/// Serves the worker's pages until `stop`, if it has an address for them.
+/// Serves metrics and health checks until `stop`, if there is a listener.
 async fn watched(listener: Option<TcpListener>, metrics: Arc<Metrics>, stop: CancellationToken) {
     let Some(listener) = listener else { return };
-    // An open connection of a scraper must not delay the end.
+    // A scraper's open connection must not delay shutdown.
     let served = http::serve(listener, Arc::new(Watching(metrics)), stop.clone(), stop);
     if let Err(error) = served.await {
         tracing::error!(%error, "the metrics page has stopped");
@@ -75,7 +75,7 @@ fn labels(pairs: &[String]) -> Result<BTreeMap<String, String>, CliError> {
     pairs.iter().map(pair).collect()
 }
 
-/// The address at which this worker answers others: the given one, or the one that the coordinators see.
+/// The address at which this worker serves its peers: the given one, or the one that the coordinators see.
 fn listen(address: Option<&str>, membership: &Membership) -> Result<Listen, CliError> {
     if let Some(address) = address {
         let wrong = || CliError::usage(format!("--serve-address {address}: must be HOST:PORT"));
@@ -105,8 +105,7 @@ pub(crate) async fn run(app: &App, args: WorkerStartArgs) -> Result<Answer, CliE
     let unusable = |error| failed("could not open the worker", error);
     let membership = match (Membership::load(&data).map_err(unusable)?, &args.token_file) {
         (Some(membership), token) => {
-            // Somebody may repeat the first start with the same options, even without the token. That is no second
-            // join. But a token of another authority belongs to a new cluster.
+            // Repeating the first start's options, even without the token, does not join again. But a token from another CA means a new cluster.
             let token = token.as_ref().and_then(|path| read_token(path).ok());
             match token.filter(|token| !membership.is_of(token)) {
                 None => membership,

@@ -15,7 +15,7 @@ use crate::verb::shown::some;
 use crate::verb::vault::VaultShown;
 use crate::verb::worker::WorkerShown;
 
-/// How many items of one kind of problem, and how many running jobs, the text names. `--json` has all.
+/// Maximum rows in text output, per kind of problem and for running jobs. `--json` has all.
 const ROWS_SHOWN: usize = 30;
 const NO_FILES: &str =
     "single files: cannot be restored yet: install the package tresor-files-image on a worker that others reach\n";
@@ -27,7 +27,7 @@ pub(super) struct NoteShown {
     vault: String,
     why: Option<String>,
     newest_time: Option<String>,
-    /// The time zone of the item's policy, for texts.
+    /// The time zone of the item's policy, for text output.
     #[serde(skip)]
     zone: String,
 }
@@ -49,7 +49,7 @@ impl From<v1::Verdict> for VerdictShown {
     }
 }
 
-/// The exit code of `--check`. Without a verdict nobody knows that anything is safe.
+/// Sets the exit code of `--check`. A missing verdict counts as not safe.
 pub(super) fn checked(answer: Answer, check: bool, verdict: Option<&VerdictShown>) -> Answer {
     match verdict.map(|verdict| verdict.state.as_str()) {
         Some("safe") => answer,
@@ -75,12 +75,12 @@ pub(super) struct StatusShown {
     no_schedule: Vec<NoteShown>,
     running: Vec<JobShown>,
     queued: u64,
-    /// Problems that need a person.
+    /// Problems that need an operator.
     pub(super) warnings: Vec<String>,
     coordinators: Vec<CoordinatorShown>,
     workers: Vec<WorkerShown>,
     pub(super) vaults: Vec<VaultShown>,
-    /// Workers that can hand over single files of points now.
+    /// Workers that can serve file-level restores now.
     file_workers: Vec<String>,
 }
 
@@ -250,7 +250,7 @@ fn protection(shown: &StatusShown) -> String {
     }
 }
 
-/// One line about the machines: `3 coordinators, c1 leads; 12 workers: 11 ready, 1 silent; 2 vaults`.
+/// One line about the cluster's members: `3 coordinators, c1 leads; 12 workers: 11 ready, 1 silent; 2 vaults`.
 fn nodes(shown: &StatusShown) -> String {
     let leader = shown.coordinators.iter().find(|coordinator| coordinator.leader);
     let leader = leader.map_or_else(

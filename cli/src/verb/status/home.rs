@@ -1,7 +1,7 @@
 //! `tresor status` of this home.
 //!
-//! Looks at every vault of the home, but never asks for a passphrase. If it cannot find something out, it prints a
-//! warning. Between commands no worker watches the stores, so this command looks for each of them itself.
+//! Checks every vault of the home, but never prompts for a passphrase. A check that cannot be done prints a warning.
+//! No worker monitors the stores between commands, so this command probes each store itself.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ struct ItemShown {
     live: bool,
     /// The item's policy. Without one, its points stay until somebody removes them.
     schedule: Option<String>,
-    /// The time zone of that policy, for texts.
+    /// The time zone of that policy, for text output.
     #[serde(skip)]
     zone: String,
 }
@@ -62,10 +62,10 @@ struct VaultStatus {
 #[derive(Serialize)]
 struct StatusShown {
     home: String,
-    /// That of the node, unless this command finds worse. None if the home has no node.
+    /// The node's verdict, unless this command finds a worse one. None if the home has no node.
     verdict: Option<VerdictShown>,
     vaults: Vec<VaultStatus>,
-    /// `ok` if this machine can restore single files, or why not.
+    /// `ok` if file-level restore works on this host, or why not.
     files: String,
     warnings: Vec<String>,
     /// What the home's node reports about items, jobs and itself.
@@ -73,10 +73,9 @@ struct StatusShown {
 }
 
 const OK: &str = "ok";
-/// How long one of several stores may take to answer.
+/// Timeout for probing one store of a replicated vault.
 const STORE_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Looks at every vault of the home, and asks the node.
 pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Result<Answer, CliError> {
     let home = app.home("status")?;
     let mut shown = StatusShown {
@@ -138,7 +137,7 @@ pub(super) async fn run(app: &App, node: Option<&Cluster>, check: bool) -> Resul
     Ok(cluster::checked(answer, check, shown.verdict.as_ref()))
 }
 
-/// Says of each of a vault's several stores that has no header of it, or does not answer, what is wrong.
+/// Probes each store of a replicated vault. Returns an error text for each one that is unreachable or lacks the vault's header.
 async fn lost_stores(app: &App, entry: &VaultEntry) -> Vec<String> {
     let urls = std::iter::once(&entry.url).chain(&entry.others);
     let looks = urls
@@ -147,7 +146,7 @@ async fn lost_stores(app: &App, entry: &VaultEntry) -> Vec<String> {
     futures::future::join_all(looks).await.into_iter().flatten().collect()
 }
 
-/// Why a store does not show a vault's header now, if it does not.
+/// Reads the vault's header from a store, and returns the error if that fails.
 pub(crate) async fn store_fault(app: &App, url: &str) -> Option<String> {
     let looking = async {
         let store = app.stores.open(url, false).map_err(tresor_storage::Error::from)?;
@@ -159,7 +158,7 @@ pub(crate) async fn store_fault(app: &App, url: &str) -> Option<String> {
     }
 }
 
-/// What to do with a disk that a restore has begun and not finished.
+/// Advice for a disk whose restore is unfinished.
 fn unfinished_text(entry: &Entry) -> String {
     let Entry {
         mark, path, disk, item, ..
@@ -253,7 +252,7 @@ fn is_key(error: &CliError) -> bool {
     }
 }
 
-/// The items with visible points, by name. The points are sorted, the newest first.
+/// The items with points that are not soft-deleted, sorted by name. `points` is sorted newest first.
 fn items(points: &Points, now: Timestamp) -> Vec<ItemShown> {
     let mut items: BTreeMap<ItemId, (&KnownPoint, usize)> = BTreeMap::new();
     for point in points.visible() {

@@ -1,4 +1,4 @@
-//! `tresor status`, of a home with its node or of a cluster: is everything protected, and which problems need a person?
+//! `tresor status`, for standalone mode or a cluster: is everything protected, and which problems need an operator?
 
 mod cluster;
 mod home;

@@ -1,4 +1,4 @@
-//! Sees to the stores of a vault before and after a backup, if each command runs the node of its home itself. Between the commands nobody else does so.
+//! Maintains a vault's stores before and after a backup when each command runs the node itself. No process does so between commands.
 
 use tresor_proto::v1;
 
@@ -12,16 +12,14 @@ use crate::exit::Failure;
 use crate::human;
 use crate::verb::bootstrap::follow_stores;
 
-/// Does what a backup would wait for: completes a fail-over that an earlier command has left, and fills the stores in which each backup has to be.
-///
-/// # Errors
-/// Why the backup could not count, and [`CliError::Interrupted`].
+/// Prepares a backup: completes an earlier command's fail-over, and resyncs the stores that the write quorum needs.
+/// Fails if the quorum cannot be met, or with [`CliError::Interrupted`].
 pub(crate) async fn make_ready(app: &App, cluster: &Cluster) -> Result<(), CliError> {
     let meant = match app.is_node_brief() {
         true => meant(app, cluster).await?,
         false => None,
     };
-    // ◆ An earlier job may have met a loss in the only store. A verify names the lost packs, so that this backup relies on none.
+    // ◆ An earlier job may have hit data loss in the only store. A verify identifies the lost packs, so that this backup relies on none.
     let is_suspect = |vault: &v1::Vault| {
         vault.stores.is_empty() && vault.verdict.as_ref().is_some_and(|verdict| verdict.state != "safe")
     };
@@ -44,7 +42,7 @@ pub(crate) async fn make_ready(app: &App, cluster: &Cluster) -> Result<(), CliEr
     if too_few(&vault).is_none() {
         return Ok(());
     }
-    // A store may answer again, and then lack only what a copy brings.
+    // A store may be back online, and then only need a resync.
     Box::pin(wait(app, cluster, &vault, Until::Answered)).await?;
     let now = Box::pin(wait(app, cluster, &vault, Until::AllWhole)).await?;
     match too_few(&now) {
@@ -53,10 +51,10 @@ pub(crate) async fn make_ready(app: &App, cluster: &Cluster) -> Result<(), CliEr
     }
 }
 
-/// Why a backup could not count now: too few stores could have all of it. None: they could.
+/// Why the write quorum cannot be met now. None if it can.
 fn too_few(vault: &v1::Vault) -> Option<String> {
     if vault.least < 2 {
-        // The backup itself finds out whether that one answers.
+        // With a quorum of one, the backup itself finds out whether the store is reachable.
         return None;
     }
     let takes = |store: &&v1::Store| {
@@ -72,14 +70,11 @@ fn too_few(vault: &v1::Vault) -> Option<String> {
     })
 }
 
-/// Waits until the stores to which a vault turns have become the direct ones.
-///
-/// # Errors
-/// As [`wait`]. Then backups go on as before.
+/// Waits until the fail-over's target stores have become the synchronous (`direct`) ones. After an error, backups continue as before.
 pub(super) async fn wait_turned(app: &App, cluster: &Cluster, vault: &v1::Vault) -> Result<v1::Vault, CliError> {
     let waited = Box::pin(wait(app, cluster, vault, Until::Turned)).await;
     if app.is_node_brief() && !matches!(waited, Ok(_) | Err(CliError::Interrupted)) {
-        // The node hears only now that a copy has failed, and ends the fail-over. Otherwise the next backup would wait for it. The first error says why.
+        // Let the node notice the failed copy and end the fail-over, or the next backup would wait for it. The first error is the one to report.
         let _ = Watched::new(app, cluster, vault).ask(Action::Due, "").await;
     }
     let now = waited?;
@@ -95,11 +90,8 @@ pub(super) async fn wait_turned(app: &App, cluster: &Cluster, vault: &v1::Vault)
     ))))
 }
 
-/// Finds out why a backup has failed. If the main store of the vault does not answer, another one takes its place. Answers whether one did. Then the backup can be made
-/// there.
-///
-/// # Errors
-/// [`CliError::Interrupted`] alone.
+/// After a failed backup, fails over if the vault's main store is unreachable. Returns true if it did, so that the backup can be retried.
+/// The only error is [`CliError::Interrupted`].
 pub(crate) async fn has_other_main(app: &App, cluster: &Cluster, failed: &CliError) -> Result<bool, CliError> {
     if !app.is_node_brief() || !matches!(failed.failure(), Failure::Vault(_)) {
         return Ok(false);
@@ -108,7 +100,7 @@ pub(crate) async fn has_other_main(app: &App, cluster: &Cluster, failed: &CliErr
         let before = meant(app, cluster).await?.filter(|vault| !vault.stores.is_empty());
         let Some(before) = before else { return Ok(false) };
         Box::pin(wait(app, cluster, &before, Until::Led(&before.url))).await?;
-        // The node chooses another store when it is asked what is due after the last attempt.
+        // The node chooses another store on the first `Action::Due` request after the last attempt.
         Watched::new(app, cluster, &before).ask(Action::Due, "").await?;
         let now = cluster.get_vault(&before.id).await?;
         if now.url == before.url {

@@ -35,17 +35,17 @@ pub(crate) struct VaultShown {
     points: u64,
     bytes_stored: u64,
     catalogue_at: Option<String>,
-    /// None before the first cycle that frees space.
+    /// None before the first garbage collection run.
     space: Option<SpaceShown>,
-    /// All of them, if it has several.
+    /// All stores, if the vault has several.
     stores: Vec<StoreShown>,
-    /// In how many of them a backup has to be complete to count.
+    /// The write quorum: how many stores must hold a complete backup.
     least: u32,
     /// None if the coordinators have an earlier version.
     verdict: Option<VerdictShown>,
-    /// When all of it was verified last, at any level.
+    /// When the whole vault was last verified, at any level.
     verified_at: Option<String>,
-    /// URLs of its stores that keep old versions.
+    /// URLs of the stores that have object versioning enabled.
     versioned: Vec<String>,
 }
 
@@ -115,7 +115,7 @@ pub(super) async fn get(app: &App, cluster: &Cluster, name: Option<&str>) -> Res
     vault.doing(|| format!("could not show vault {name}"))
 }
 
-/// As [`get`], also in a home, whose vaults have the names that it gave them.
+/// As [`get`], but also in standalone mode, where the home resolves vault names.
 pub(super) async fn of_either(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<v1::Vault, CliError> {
     if !cluster.is_of_home() {
         return get(app, cluster, name).await;
@@ -125,7 +125,7 @@ pub(super) async fn of_either(app: &App, cluster: &Cluster, name: Option<&str>) 
     vault.doing(|| format!("could not find vault {}", human::plain(&name)))
 }
 
-/// The vault to use if the person named none: `main`, or the only one.
+/// The default vault: `main`, or the only one.
 async fn meant(cluster: &Cluster) -> Result<String, CliError> {
     let listed = cluster.vaults(ListVaultsRequest::default(), None).await;
     let mut names: Vec<String> = listed
@@ -258,7 +258,7 @@ async fn run_verify(app: &App, cluster: &Cluster, args: VaultVerifyArgs) -> Resu
     }
     let vault = app.cluster_vault(args.name.as_deref());
     let doing = || match vault.as_str() {
-        // The cluster chooses the vault if the person named none.
+        // The cluster chooses the vault if the user named none.
         "" => String::from("could not verify the vault"),
         vault => format!("could not verify vault {vault}"),
     };
@@ -289,13 +289,13 @@ async fn run_verify(app: &App, cluster: &Cluster, args: VaultVerifyArgs) -> Resu
 }
 
 impl VaultShown {
-    /// What happens next with the space of the vault, for people. None if nothing does.
+    /// Describes the vault's next garbage collection step. None if there is none.
     pub(crate) fn space_next(&self, now: Timestamp) -> Option<String> {
         let next = self.space.as_ref()?.next_text(&self.vault, now);
         (!next.is_empty()).then_some(next)
     }
 
-    /// Whether nothing is known against its stores and their data.
+    /// Whether no problem with the vault's stores or data is known.
     pub(crate) fn is_safe(&self) -> bool {
         self.verdict.as_ref().is_none_or(|verdict| verdict.state == "safe")
     }
@@ -304,7 +304,6 @@ impl VaultShown {
         &self.vault
     }
 
-    /// Whether it is the vault with this id.
     pub(crate) fn has_id(&self, id: &str) -> bool {
         self.id == id
     }

@@ -104,7 +104,7 @@ async fn make(app: &App, home: &Home, name: &str, new: NewVault) -> Result<(Vaul
     Ok((entry, header.ok_or(VaultError::NoVault(url))?))
 }
 
-/// What opens the vault that this command would make: this passphrase, or else the home's key file.
+/// The credential for the requested vault: this passphrase, or else the home's key file.
 struct Wanted(Option<Zeroizing<String>>);
 
 impl UnlockSource for Wanted {
@@ -117,8 +117,7 @@ impl UnlockSource for Wanted {
     }
 }
 
-/// Takes over the vault that an interrupted command made. None if only another key opens it: the person would rely on a passphrase that
-/// opens nothing.
+/// Takes over the vault that an interrupted command created. None if only another key opens it, as the user's passphrase would be useless.
 async fn finish(
     app: &App,
     home: &Home,
@@ -134,10 +133,10 @@ async fn finish(
     }
 }
 
-/// The file of a home that says in which store the last `vault create` has failed.
+/// The file in the home that names the store in which the last `vault create` failed.
 const FAILED_STORE: &str = "failed-store";
 
-/// Remembers the store in which a vault could not be made. None: forgets it. This only guards against a mistake, so errors do not count.
+/// Records the store in which `vault create` failed, or clears the record. This only guards against a mistake, so errors are ignored.
 fn note_attempt(home: &Home, failed: Option<&str>) {
     let path = home.root().join(FAILED_STORE);
     let _ = match failed {
@@ -148,7 +147,7 @@ fn note_attempt(home: &Home, failed: Option<&str>) {
 
 /// Makes the vault `main`, if the home has no vault.
 pub(crate) async fn first_vault(app: &App, home: &Home) -> Result<(), CliError> {
-    // Whoever wanted a bucket must not get backups on the local disk without noticing.
+    // A user who wanted a bucket must not silently get backups on the local disk.
     if let Ok(url) = std::fs::read_to_string(home.root().join(FAILED_STORE)) {
         return Err(CliError::usage_hint(
             format!(
@@ -203,12 +202,12 @@ async fn make_first(app: &App, home: &Home) -> Result<bool, CliError> {
     Ok(true)
 }
 
-/// The URL of the store that a vault has in its home.
+/// The URL of a vault's default store inside the home.
 fn own_url(app: &App, home: &Home, name: &str) -> Result<String, CliError> {
     spelled(app, &folder_url(&home.store_folder(name))?)
 }
 
-/// The URL of a store as everybody spells it. The node makes a local folder if there is none.
+/// A store's canonical URL. The node creates a missing local directory later.
 pub(super) fn spelled(app: &App, url: &str) -> Result<String, CliError> {
     match app.stores.open(url, false) {
         Ok(store) => Ok(store.url),
@@ -231,7 +230,7 @@ async fn header_at(app: &App, url: &str) -> Result<Option<Header>, CliError> {
     }
 }
 
-/// What the store cannot do, although a vault works without it.
+/// Warnings about store capabilities that are missing but not required.
 fn warnings(abilities: Abilities) -> Vec<&'static str> {
     let mut warnings = Vec::new();
     if !abilities.create_only {
