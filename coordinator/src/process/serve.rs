@@ -29,79 +29,79 @@ use crate::security::{Authority, ClusterKey};
 use crate::store::rocks::Rocks;
 use crate::store::{Stamp, Store, StoreError};
 
-/// How often to check the certificate. A machine that was off for long may get the right time some seconds after this
-/// process began. Its certificate has expired then.
+/// How often to check the certificate. A host that was off for long may get the right time some seconds after this
+/// process started, and only then does its certificate show as expired.
 const RENEWAL: Duration = Duration::from_secs(60);
-/// How long it is left alone after it could not be renewed.
+/// The delay after a failed renewal.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(600);
 
-/// Where and how to serve.
+/// A coordinator's listen addresses and runtime settings.
 #[derive(Debug, Clone)]
 pub struct ServeSettings {
-    /// Where other coordinators, workers, people and programs come, `address:port`; none: no network.
+    /// The TLS `address:port` for other coordinators, workers and clients; `None` disables it.
     pub listen: Option<String>,
-    /// Where machines that watch come; none: nowhere.
+    /// The HTTP address for monitoring systems; `None` disables it.
     pub http: Option<String>,
     /// The time zone of policies that name none.
     pub zone: String,
-    /// Whether items have series of their own among the numbers; only so many.
+    /// Whether to export per-item metric series. Their number is bounded.
     pub item_metrics: bool,
-    /// How long it waits for workers when it leads.
+    /// How long the leader waits for workers.
     pub timing: Timing,
 }
 
-/// What makes a coordinator an embedded one, beside the worker of the same process.
+/// The extra inputs of a coordinator that runs in the same process as a worker.
 pub struct Embedding {
-    /// For other commands of the user; none: this command is alone.
+    /// Connections from the user's other commands; `None` if this command runs alone.
     pub local: Option<LocalIncoming>,
-    /// For the worker, and for the command itself.
+    /// In-process connections from the worker and the command itself.
     pub inside: InsideIncoming,
-    /// What it does by itself.
+    /// The periodic maintenance that the leader runs.
     pub upkeep: Upkeep,
-    /// Keys of vaults that the home has.
+    /// The vault keys that are available in the home.
     pub keys: Arc<dyn KeysHere>,
-    /// Numbers of the worker beside it, in Prometheus' text format; none: it has none.
+    /// Renders the worker's metrics, if it has any, in Prometheus' text format.
     pub numbers: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 
-/// What was bound.
+/// The addresses that the listeners are bound to.
 #[derive(Debug, Clone)]
 pub struct Bound {
-    /// Who serves.
+    /// This coordinator's member id.
     pub member: MemberId,
-    /// Where, over TLS.
+    /// The TLS listener's address.
     pub listen: Option<std::net::SocketAddr>,
-    /// Where, for machines that watch.
+    /// The monitoring listener's address.
     pub http: Option<std::net::SocketAddr>,
 }
 
-/// Why a coordinator did not start, or ended.
+/// Why a coordinator failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The folder.
+    /// The coordinator's directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The store.
+    /// The Raft store cannot be opened.
     #[error("open the coordinator's store")]
     Store(#[from] StoreError),
-    /// The member.
+    /// The Raft node failed.
     #[error("run the coordinator")]
     Core(#[source] CoreError),
-    /// It was removed from its cluster.
+    /// The coordinator was removed from its cluster.
     #[error("{}", CoreError::Removed)]
     Removed,
-    /// A listener.
+    /// A listener cannot be bound.
     #[error("listen on {address}")]
     Listen {
-        /// Where.
+        /// The configured `address:port`.
         address: String,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The services.
+    /// The server failed.
     #[error(transparent)]
     Serve(#[from] ServeError),
-    /// A thread ended that must not.
+    /// A task of the coordinator panicked.
     #[error("a part of the coordinator panicked")]
     Panicked,
 }
@@ -126,7 +126,7 @@ async fn bind(address: Option<&str>) -> Result<Option<TcpListener>, StartError> 
     Ok(Some(listener))
 }
 
-/// Serves the coordinator of a folder until `stop`. `ready` is called once everything listens.
+/// Runs the coordinator in `folder` until `stop` is cancelled. Calls `ready` once all listeners are bound.
 pub async fn serve(
     folder: &Folder,
     settings: ServeSettings,
@@ -168,7 +168,7 @@ pub async fn serve(
         (*id, address)
     });
     let joined: BTreeMap<MemberId, String> = joined.collect();
-    // The number has 64 random bits, so it never comes twice. It separates the answers of this life from those of an earlier one.
+    // The incarnation is random, so it does not repeat. It separates responses to this process from those to an earlier one.
     let life = u64::from_le_bytes(random_bytes());
     // The node ends after its services, so it can still answer their last requests.
     let node_stop = CancellationToken::new();
@@ -212,7 +212,7 @@ pub async fn serve(
         serving_stop.clone(),
     ));
     if upkeep == Upkeep::All {
-        // A coordinator for one command ends before it could send a message.
+        // A coordinator that runs for a single command exits before it could send a notification.
         let teller = Teller::new(running.handle.clone(), clock, shared_key, Arc::clone(&running.presence));
         tokio::spawn(teller.run(serving_stop.clone()));
     }
@@ -251,7 +251,7 @@ pub async fn serve(
     }
 }
 
-/// Connects to a member and to nobody else at its address.
+/// Returns a dialer that accepts only the expected member at an address.
 fn dial(identity: &SharedIdentity) -> crate::peers::Dial {
     let identity = identity.clone();
     Arc::new(move |member: MemberId, address: &str| {
@@ -259,9 +259,9 @@ fn dial(identity: &SharedIdentity) -> crate::peers::Dial {
     })
 }
 
-/// Renews the certificate in time, or after it has expired because all machines were off. The coordinator has the
-/// authority in the rows on its own disk, so it needs no leader and nobody's trust. Thus coordinators with expired
-/// certificates find each other again. A removed coordinator does the same, but the others refuse its number.
+/// Renews the certificate before it expires, or afterwards if all hosts were off. The coordinator has the CA in the
+/// rows on its own disk, so it needs no leader or peer. Thus coordinators with expired certificates can reconnect.
+/// A removed coordinator does the same, but the others refuse its id.
 async fn renew(folder: Folder, identity: SharedIdentity, key: ClusterKey, handle: Handle, stop: CancellationToken) {
     loop {
         let now = Timestamp::now().as_second();

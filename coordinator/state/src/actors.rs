@@ -1,5 +1,5 @@
-//! Decides whether a caller exists and may ask at all. The rights of a person's role are checked before an entry is proposed. These
-//! checks hold whoever proposes it, and in the order of the log: nothing counts that a node or token asks after its removal.
+//! Checks that an entry's actor exists and may issue its command. Role permissions are checked before an entry is proposed.
+//! These checks run in log order, whoever proposed the entry: every request of a node or token after its removal is refused.
 
 use super::State;
 use super::command::Command;
@@ -8,7 +8,7 @@ use super::reply::Refusal;
 use super::rows::TokenUse;
 
 impl State {
-    /// ◆ A node that is removed, or that the log does not know, is refused by its number.
+    /// ◆ A removed or unknown node is refused by its id.
     pub(super) fn check_actor(&self, entry: &Entry) -> Result<(), Refusal> {
         let actor = &entry.actor;
         match actor {

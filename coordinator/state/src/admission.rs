@@ -1,4 +1,4 @@
-//! Admits workers and their processes, and tokens of people, programs and nodes.
+//! Command payloads that add and register workers, and create API and join tokens.
 
 use std::collections::BTreeMap;
 
@@ -7,38 +7,33 @@ use tresor_vocabulary::ids::TokenId;
 
 use super::entry::Time;
 
-/// A worker.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WorkerSpec {
-    /// Its name, unique; by default the host's.
+    /// Unique; defaults to the host name.
     pub name: String,
-    /// The join token that it showed, used up by this.
+    /// The join token that the worker presented. Joining consumes one use.
     pub token: Option<TokenId>,
 }
 
-/// What a worker's process can do.
+/// The capabilities that a worker process registers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerFacts {
-    /// Its host.
     pub host: String,
-    /// Its program.
     pub version: String,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Jobs that it runs at a time.
+    /// The maximum number of concurrent jobs.
     pub permits: u32,
     /// Prefixes of the store URLs that it reaches; empty: all.
     pub stores: Vec<String>,
-    /// `host:port` at which other workers reach it; empty: it answers for no slots of the index.
+    /// The `host:port` at which other workers reach it; empty if it serves no index slots.
     pub serves: String,
     /// Whether it runs jobs.
     pub jobs: bool,
-    /// Where it stands; may be empty.
+    /// May be empty.
     pub region: String,
 }
 
 impl Default for WorkerFacts {
-    /// Nothing is known but that it runs jobs.
     fn default() -> Self {
         Self {
             host: String::new(),
@@ -53,32 +48,28 @@ impl Default for WorkerFacts {
     }
 }
 
-/// A token of a person or a program.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ApiTokenSpec {
-    /// Drawn.
+    /// Random.
     pub token: TokenId,
-    /// For people.
     pub name: String,
-    /// `admin`, `operator`, `restorer`, `auditor`, `read-only`: checked.
+    /// `admin`, `operator`, `restorer`, `auditor` or `read-only`; validated.
     pub role: String,
     /// Hash of the secret.
     pub hash: [u8; 32],
-    /// Until when it is good; none: until revoked.
+    /// `None`: valid until revoked.
     pub expires: Option<Time>,
 }
 
-/// A token with which nodes join.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JoinTokenSpec {
-    /// Drawn.
+    /// Random.
     pub token: TokenId,
-    /// `coordinator` or `worker`: checked.
+    /// `coordinator` or `worker`; validated.
     pub role: String,
     /// Hash of the secret.
     pub hash: [u8; 32],
-    /// Until when it is good.
     pub expires: Time,
-    /// How often.
+    /// How many nodes may join with the token.
     pub uses: u32,
 }

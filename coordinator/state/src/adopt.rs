@@ -1,4 +1,4 @@
-//! Takes over points that were in a vault before the cluster knew it. They come from a catalogue, or from a home.
+//! Adopts points that were in a vault before the cluster knew it. They come from a catalogue, or from a standalone home.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::rows::{Item, Point};
 use super::texts::{check_batch, cleaned};
 use super::{ITEMS_MAX, POINTS_MAX, State};
 
-/// An item of which only points are known: nothing is backed up, and nothing expires, until a person says how.
+/// Builds an item for adopted points. It has no backups and no expiry until a user configures it.
 fn item_of(found: &AdoptedPoint, vault: VaultId, version: u64, now: Time) -> Item {
     let name = cleaned(&found.item_name);
     let spec = ItemSpec {
@@ -35,31 +35,31 @@ impl State {
         if self.points.contains(&found.point) || self.given_up.contains(&found.point) {
             return false;
         }
-        // This id belongs to an item of another vault, so it is a copy or a lie. The point stays unknown.
+        // If the item id belongs to another vault, the point is a copy or a forgery. It is not adopted.
         self.items.get(&found.item).is_none_or(|item| item.spec.vault == vault)
     }
 
-    /// Whether a session that made a point of this item is still open. Then the point does not count yet, though its manifest is in the vault.
+    /// Whether the session that wrote a point of this item is still open. Then the point is uncommitted, though its manifest is in the vault.
     ///
-    /// ◆ Such a session commits the point itself, and the log may refuse that: damage may have been found in what the point relies on. A log that fell back gives
-    /// numbers again, so an open session with the same number may be another one. Then it makes points of other items.
+    /// ◆ Such a session commits the point itself, and the log may refuse that: damage may have been found in data that the point references.
+    /// A rolled-back log reuses numbers, so an open session with the same number may be a different one, which backs up other items.
     pub fn may_commit(&self, session: SessionId, item: ItemId) -> bool {
         let open = self.sessions.get(&session);
         let job = open.and_then(|session| self.jobs.get(&session.job));
         job.is_some_and(|job| job.spec.work.items().contains(&item))
     }
 
-    /// Forgets points that a vault does not have any more when it is taken over.
+    /// Drops points that are missing from a vault when it is taken over.
     ///
-    /// ◆ Nobody is to follow or restore them, because their data may be gone. They do not count as given up: if one is found again in the vault, it is whole, and
-    /// becomes a point again.
+    /// ◆ They must not be restored or serve as parents, because their data may be gone. They are not marked as given up:
+    /// one that reappears in the vault is complete, and is adopted again.
     pub(super) fn lose_points(&mut self, vault: VaultId, points: &[PointId]) -> Result<Reply, Refusal> {
         check_batch("points", points)?;
         self.lasting_vault(vault)?;
         let mut changed = 0;
         for &id in points {
             let row = self.points.get(&id).filter(|row| self.vault_of(row) == Some(vault));
-            // Whoever uses it now works under an earlier claim, and is refused.
+            // A job that pins the point runs under an earlier claim, and will be refused.
             let Some(item) = row.map(|row| row.item).filter(|_| !self.is_pinned(id)) else {
                 continue;
             };
@@ -104,8 +104,8 @@ impl State {
             }
             let row = Point {
                 item: found.item,
-                // These times come from another clock. Otherwise a point from the future would stay the newest. And a
-                // point that was hidden long ago by that clock can be shown again for the full time.
+                // These times come from another clock. Clamp them, or a point dated in the future would stay the newest.
+                // A point that was soft-deleted long ago by that clock gets the full undelete period again.
                 time: found.time.min(now),
                 hidden: found.hidden.map(|_| now),
                 keep_until: found.keep_until,

@@ -1,9 +1,9 @@
-//! Remembers answers, so that a repeated change happens only once.
+//! Caches replies by idempotency key, so that a retried request is applied only once.
 //!
-//! Only successful changes are remembered. A refused one left nothing to protect. If it is sent again, it is checked again,
-//! and may be possible by then. So no refusal outlives its reason, and refusals do not push out answers that matter.
+//! Only successful changes are cached. A refused request changed nothing, so its retry is checked again and may succeed.
+//! Thus no refusal outlives its cause, and refusals do not evict replies that matter.
 //!
-//! A key counts for one kind of change. Some requests need two changes, such as making an item and backing it up, and each happens once.
+//! A key is scoped to one command kind. Some requests need two commands, such as creating an item and backing it up, and each is applied once.
 
 use super::command::Command;
 use super::entry::IdempotencyKey;
@@ -12,7 +12,7 @@ use super::rows::Answered;
 use super::{ANSWERS_MAX, ANSWERS_MS, State, Subject};
 
 impl State {
-    /// The answer to the same change, if it was made already.
+    /// The cached reply, if this command was already applied under `key`.
     pub(super) fn remembered(&self, key: IdempotencyKey, command: &Command) -> Option<Reply> {
         let number = self.views.answers.get(&(key, command.kind()))?;
         self.answers.get(number).map(|answer| answer.reply.clone())
@@ -33,7 +33,7 @@ impl State {
         };
         self.answers.insert(number, answer);
         self.views.answers.insert((key, kind), number);
-        // At most two go for each new one, so each entry needs limited work, and the table shrinks to its bound.
+        // Evict at most two replies per insert: the work per entry is bounded, and the table still shrinks to its bound.
         for _ in 0..2 {
             let is_over = |answer: &Answered| self.answers.len() > ANSWERS_MAX || at.since(answer.at) >= ANSWERS_MS;
             if let Some((&oldest, _)) = self.answers.first().filter(|(_, answer)| is_over(answer))

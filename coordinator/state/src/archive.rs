@@ -1,4 +1,4 @@
-//! All rows of the state as one stream of bytes, in case most coordinators are lost.
+//! Serializes all rows of the state into one byte stream, for disaster recovery after the loss of most coordinators.
 //!
 //! ```text
 //! 16       "tresor state 1\r\n"
@@ -7,9 +7,9 @@
 //! rows     each: 1 table · 4 length of the key · key · 4 length of the row · row, as the coordinator stores them
 //! 32       BLAKE3 of everything before
 //! ```
-//! Lengths are little-endian, and all rows belong to one moment. Secrets in them (the authority's key, the vaults'
-//! keys) are encrypted with the cluster key. The stream does not contain that key, so keep its file, too. Tokens are
-//! stored as hashes. Names, paths and policies are readable, so whoever stores the stream should encrypt it.
+//! Lengths are little-endian, and all rows are from one log index. Secrets in them (the CA key, the vault keys) are encrypted
+//! with the cluster key. The stream does not contain that key, so keep its file, too. Tokens are stored as hashes.
+//! Names, paths and policies are readable, so whoever stores the stream should encrypt it.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,23 +17,21 @@ use super::entry::Time;
 use super::table::RowChange;
 use super::{State, TABLES};
 
-/// How the stream begins. The line end shows a stream that was changed as if it were a text.
+/// The stream's first bytes. The CRLF reveals a line-ending conversion.
 pub const MAGIC: &[u8; 16] = b"tresor state 1\r\n";
-/// Largest piece of the stream, but for rows that are larger alone: a quarter of what a message of gRPC may have.
+/// The largest piece of the stream, unless a single row is larger: a quarter of gRPC's message size limit.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
-/// Largest header, key and row that are read. The largest row is an item's, with 128 disks: about half a megabyte.
+/// Size limits for reading a header, a key and a row. The largest row is an item with 128 disks: about half a megabyte.
 const HEADER_MAX: usize = 64 << 10;
 const KEY_MAX: usize = 64;
 const ROW_MAX: usize = 16 << 20;
 
-/// What a stream says of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The cluster.
     pub cluster: [u8; 16],
-    /// Its name.
+    /// The cluster's name.
     pub name: String,
-    /// Everything up to this entry of the log is in it.
+    /// The stream includes all log entries up to this index.
     pub index: u64,
     /// The cluster's clock.
     pub time: Time,
@@ -41,16 +39,12 @@ pub struct Header {
     pub rows: u64,
 }
 
-/// Why a stream is not read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
-    /// Something else.
     #[error("this is not a backup of a cluster's state, or its version is unknown")]
     Kind,
-    /// Its end is missing.
     #[error("the backup of the cluster's state is incomplete")]
     Short,
-    /// It is not what was written.
     #[error("the backup of the cluster's state is damaged: {0}")]
     Damaged(&'static str),
 }
@@ -73,7 +67,7 @@ enum Step {
 }
 
 impl Archive {
-    /// Of a state in which everything up to `index` is applied. Costs a copy of its rows; encoding them is done while they are asked for.
+    /// Snapshots a state that has applied all entries up to `index`. Copies its rows now, and encodes them lazily.
     pub fn new(state: &State, index: u64) -> Self {
         let rows = state.copy_of_rows();
         let (cluster, name) = state
@@ -150,10 +144,7 @@ impl Iterator for Archive {
     }
 }
 
-/// Reads a whole stream.
-///
-/// # Errors
-/// [`ArchiveError`]: nothing of it is to be used.
+/// Parses and verifies a complete stream. After an error, no part of it may be used.
 pub fn read(bytes: &[u8]) -> Result<(Header, Vec<StoredRow>), ArchiveError> {
     let damaged = |why| ArchiveError::Damaged(why);
     let magic = bytes.get(..MAGIC.len()).ok_or(ArchiveError::Kind)?;

@@ -1,10 +1,9 @@
-//! The audit trail: every change that a person, a program or a joining node asked for, every restore, and what the cluster itself hides, gives up or protects.
+//! The audit trail. It records every change by a user, program or joining node, and every restore.
+//! It also records what the cluster itself soft-deletes, gives up or protects.
 //!
-//! Each entry's hash covers the one before, so that a changed, dropped or inserted entry breaks the chain from there on. The trail in the state is
-//! bounded; it begins at the oldest entry that is kept, with the hash of the one before that as its anchor.
-//!
-//! What is written here is part of what entries mean: members of two versions have to write the same, or their chains part. A text is changed only with
-//! a new form of entries.
+//! Each entry's hash covers the previous one, so a changed, dropped or inserted entry breaks the chain from there on.
+//! The trail is bounded: it starts at the oldest retained entry, whose `previous` hash is the anchor.
+//! Members of two versions must write the same texts, or their chains diverge. So a text may change only with a new log version.
 
 use tresor_vocabulary::ids::{ItemId, PointId, VaultId, WorkerId};
 
@@ -16,11 +15,11 @@ use super::rows::Audited;
 use super::texts::shortened;
 use super::{AUDIT_MAX, State, is_outside};
 
-/// What the key of an entry's hash is derived for.
+/// The BLAKE3 key derivation context for entry hashes.
 const CONTEXT: &str = "tresor 2026 audit trail entry";
 /// Longest text of an object or outcome, bytes.
 const TEXT_MAX: usize = 512;
-/// Actions that are looked for in the trail.
+/// Actions that other modules search the trail for.
 pub(super) const STOPPED: &str = "stop expiry";
 pub(super) const CONFIRMED: &str = "confirm clock";
 pub(super) const NOTED: &str = "note";
@@ -28,22 +27,21 @@ pub(super) const TURNED: &str = "turn clock back";
 pub(super) const BELIEVED: &str = "believe clock";
 pub(super) const REFOUNDED: &str = "found cluster again";
 
-/// The first entry that does not follow from the one before.
+/// The first entry whose hash chain check fails.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the chain of the audit trail breaks at entry {seq}")]
 pub struct AuditBroken {
-    /// Its number.
     pub seq: u64,
 }
 
-/// What is remembered of an entry: said before it is applied, since an object may be gone after.
+/// The audit text of a log entry. It is built before the entry is applied, because the object may be gone afterwards.
 pub(super) struct Described {
     action: String,
     object: String,
 }
 
 impl Described {
-    /// Of something that is no entry.
+    /// Describes an event that is not a log entry.
     pub(super) fn new(action: &str, object: &str) -> Self {
         Self {
             action: action.to_owned(),
@@ -51,18 +49,18 @@ impl Described {
         }
     }
 
-    /// None where it is not for the trail.
+    /// Returns `None` if the entry is not audited.
     pub(super) fn of(state: &State, entry: &Entry) -> Option<Self> {
         let by_cluster = match &entry.command {
             Command::HidePoints { .. } | Command::GiveUpPoints { .. } | Command::StopExpiry { .. } => true,
             Command::TurnClockBack { .. } | Command::BelieveClock => true,
             Command::DatePoints { points } => !points.is_empty(),
-            // It is made to stand there, whoever it is about.
+            // A note exists only for the audit trail, so it is recorded for every actor.
             Command::Note { .. } => true,
             Command::Enqueue(job) => job.work.restore().is_some() || job.work.is_apart(),
-            // Also where a rule did it.
+            // Also when an auto-protection rule did it.
             Command::ProtectMachine { .. } => true,
-            // Where a vault lies is worth knowing, also if the cluster decided it.
+            // Changes to a vault's stores are audited even if the cluster made them.
             Command::SetStore { .. } | Command::TurnStores { .. } | Command::RemoveStore { .. } => true,
             Command::DoubtStore { .. } => true,
             Command::NoteStore { finding, .. } => matches!(finding, StoreFinding::Access(_) | StoreFinding::Evicted(_)),
@@ -89,7 +87,7 @@ pub(super) fn point_name(state: &State, id: PointId) -> String {
 }
 
 pub(super) fn points_names(state: &State, points: &[PointId]) -> String {
-    // Of a long list the beginning: an id alone has 32 bytes. Each of them says when it was hidden, or given up.
+    // Name only the start of a long list, since an id alone takes 32 bytes. Each point's row has the time of its soft delete or give-up.
     let names = points.iter().take(TEXT_MAX / 32).map(|point| point_name(state, *point));
     format!("{}: {}", points.len(), names.collect::<Vec<_>>().join(", "))
 }
@@ -295,7 +293,7 @@ fn describe(state: &State, command: &Command) -> (&'static str, String) {
     }
 }
 
-/// The hash of an entry: of its number, all its fields with their lengths, and the hash before.
+/// Hashes an entry's sequence number, its length-prefixed fields, and the previous hash.
 fn chain(seq: u64, entry: &Audited) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key(CONTEXT);
     hasher.update(&entry.previous);
@@ -337,11 +335,11 @@ impl State {
         }
     }
 
-    /// Checks the chain from the oldest entry that is kept to the newest, and that none is missing that would still be kept.
+    /// Verifies the chain from the oldest retained entry to the newest, and that no entry was dropped early.
     pub fn verify_audit(&self) -> Result<(), AuditBroken> {
         let start = match self.audit.first() {
             Some((&first, entry)) if self.audit.len() >= AUDIT_MAX => (first, entry.previous),
-            // Nothing was dropped yet: it begins with the first there was.
+            // Nothing was dropped yet, so the chain starts at entry 0.
             _ => (0, [0; 32]),
         };
         let (mut next, mut head) = start;

@@ -1,12 +1,12 @@
-//! What the stores of a vault still lack: a row for each entry that made something count before all stores had it.
+//! The replication backlog: one row for each log entry that committed something before all stores of the vault had it.
 //!
-//! Copy jobs work rows off in the order of the log. A row says which packs a session put, and on which packs of others it relies. Packs are numbered without gaps, so
-//! nobody has to list a store.
+//! Copy jobs process rows in log order. A row names the packs that a session uploaded, and the packs of other sessions that it references.
+//! Packs are numbered without gaps, so no store has to be listed.
 //!
-//! ◆ A store is *level* at an entry if it has worked off all rows up to there, and has passed over no pack that went later. Only then does it show the points of
-//! these rows. Without this, it would show a point whose data lie in a pack of a later row.
+//! ◆ A store is *level* at an entry if it has processed all rows up to there, and skipped no pack that was deleted later.
+//! Only then does it expose the points of these rows. Otherwise it could expose a point whose data are in a pack of a later row.
 //!
-//! Lists of packs have rows, too. So a store gets what was moved before it deletes anything.
+//! Pack lists have rows, too. So a store receives the data that garbage collection moved before it deletes anything.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -26,65 +26,58 @@ use super::reply::{Refusal, Reply};
 use super::stores::{PackName, Standing, Store};
 use super::texts::check_batch;
 
-/// Rows of a vault. If a store is further behind, it is compared instead.
+/// The most backlog rows per vault. A store that lags further is resynced instead.
 pub(super) const OWED_MAX: u64 = 1_000_000;
-/// Runs of packs that one session may name. Each is up to 35 bytes of an entry, which takes 1 MiB.
+/// The most pack runs per session. Each takes up to 35 bytes of a log entry, which holds 1 MiB.
 const RUNS_MAX: usize = 1 << 14;
-/// Processes that write for one session.
+/// The most processes that write for one session.
 const PARTS_MAX: usize = 1 << 12;
 
-/// What a process put for a session.
+/// The objects that one process uploaded for a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartPut {
-    /// The process's share.
     pub part: u64,
-    /// Its packs have the numbers below this one.
+    /// The part's packs are numbered `0..packs`.
     pub packs: u32,
-    /// So have its index segments.
+    /// The part's index segments are numbered `0..segments`.
     pub segments: u32,
 }
 
-/// Packs of one writer with numbers that follow each other.
+/// Consecutively numbered packs of one writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackRun {
-    /// The first.
     pub first: PackName,
-    /// How many there are.
     pub count: u32,
 }
 
 /// Where the objects of a session are, in a vault with several stores.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Placed {
-    /// Stores that have all of it, and all on which it relies.
+    /// Stores that have all of the session's objects, and everything that these reference.
     pub whole_in: Vec<u16>,
-    /// What was put.
     pub parts: Vec<PartPut>,
-    /// Packs of other sessions to which new leaves and nodes lead.
+    /// Packs of other sessions that new recipe leaves and nodes reference.
     pub relies: Vec<PackRun>,
 }
 
-/// What an entry made count before all stores had it.
+/// A backlog row: what a log entry committed before all stores had it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owed {
-    /// When.
     pub at: Time,
     /// The cluster that the vault's claim names.
     pub cluster: u64,
-    /// The session that put it.
     pub session: SessionId,
-    /// Points that count since then.
+    /// The points that the entry committed.
     pub points: Vec<PointId>,
-    /// What the session put, and where it is.
     pub placed: Placed,
-    /// How many bytes that is.
+    /// The bytes that the session uploaded.
     pub bytes: u64,
-    /// A list of packs counts since then.
+    /// The entry made a pack list take effect.
     pub is_list: bool,
 }
 
 impl Owed {
-    /// The newest pack that it names.
+    /// The last pack that the session uploaded.
     fn last(&self) -> Option<PackName> {
         let part = self.placed.parts.iter().rev().find(|part| part.packs > 0)?;
         Some(PackName {
@@ -95,7 +88,7 @@ impl Owed {
         })
     }
 
-    /// The packs that the session put.
+    /// The packs that the session uploaded.
     fn spans(&self) -> impl Iterator<Item = Span> {
         let parts = self.placed.parts.iter().filter(|part| part.packs > 0);
         parts.map(move |part| {
@@ -111,42 +104,42 @@ impl Owed {
     }
 }
 
-/// How far a copy job is in a store.
+/// A copy job's progress report for its store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Copied {
-    /// All rows up to this entry are worked off.
+    /// All backlog rows up to this entry are processed.
     pub done: u64,
-    /// All points up to this entry are whole there, and shown.
+    /// All points up to this entry are complete and visible in the store.
     pub level: u64,
-    /// The newest list of packs that made it pass over a pack; 0: none did.
+    /// The newest pack list that made the job skip a pack; 0 if none did.
     pub passed: u64,
-    /// The newest list of packs by which it has deleted.
+    /// The newest pack list whose deletions were applied to the store.
     pub swept: u64,
-    /// It was compared with the other stores, and lacks nothing up to `done`.
+    /// The store was resynced with the others, and lacks nothing up to `done`.
     pub is_compared: bool,
-    /// The newest pack that it has.
+    /// The newest pack in the store.
     pub last: Option<PackName>,
-    /// What no store has whole.
+    /// Data of which no store has an intact copy.
     pub lost: Damage,
-    /// Points that need some of that. They are not shown there.
+    /// Points that need some of the `lost` data. The store does not expose them.
     pub harmed: Vec<PointId>,
-    /// Of the damage that was known in this store: what is whole again.
+    /// The part of the store's known damage that is repaired.
     pub mended: Damage,
 }
 
-/// How far a store is behind.
+/// A store's replication lag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Behind {
-    /// Points that are not whole there.
+    /// Points that are incomplete in the store.
     pub points: u64,
-    /// Bytes of what it lacks, as far as they are counted.
+    /// Missing bytes, as far as the backlog counts them.
     pub bytes: u64,
-    /// When the oldest of it came to count.
+    /// When the oldest missing data were committed.
     pub since: Option<Time>,
 }
 
 impl State {
-    /// Whether a store has taken all that came with a point, as far as the log knows. ◆ Only there may a later point inherit from it.
+    /// Whether a store has received everything that came with a point, as far as the log knows. ◆ Only there may a later point inherit from it.
     ///
     /// Copies may have left the point itself out ([`Self::restores`]): no later point inherits what is damaged.
     pub fn is_whole_in(&self, vault: VaultId, number: u16, point: PointId) -> bool {
@@ -163,9 +156,9 @@ impl State {
         owed.is_none_or(|owed| !lacks((number, store), (*index, owed)))
     }
 
-    /// The points from which a backup of these items inherits: of each item the newest visible one that is whole in a store to which it writes.
+    /// The parents for a backup of these items: each item's newest visible point that is complete in a store to which the backup writes.
     ///
-    /// ◆ It is the same store for all of them: they commit together, and what they make is whole only where all of that is.
+    /// ◆ All items use the same store. They commit together, and their new points are complete only in a store that has all parents.
     pub(super) fn parents_of(&self, vault: VaultId, items: &[ItemId]) -> Vec<PointId> {
         let newest = || items.iter().filter_map(|item| self.newest_point(*item));
         let Some(row) = self.stores.get(&vault) else {
@@ -186,7 +179,7 @@ impl State {
         parents.collect()
     }
 
-    /// Whether a backup of these items could not count now: it has to be whole in more stores than it can be. A store that lacks a parent gets that from a copy job first.
+    /// Whether a backup of these items would miss the write quorum now. A store that lacks a parent must first get it from a copy job.
     pub fn is_short(&self, vault: VaultId, items: &[ItemId]) -> bool {
         let Some(row) = self.stores.get(&vault).filter(|row| row.least > 1 && !row.is_alone()) else {
             return false;
@@ -196,7 +189,6 @@ impl State {
         writing.iter().filter(has_parents).count() < usize::from(row.least)
     }
 
-    /// Rows of a vault after an entry.
     pub(super) fn owed_after(&self, vault: VaultId, after: u64) -> impl Iterator<Item = (u64, &Owed)> {
         let rows = self.owed.range((vault, after.saturating_add(1))..=(vault, u64::MAX));
         rows.map(|((_, index), row)| (*index, row))
@@ -211,7 +203,7 @@ impl State {
         owed.chain(left_out.filter(move |point| !self.views.owed_of.contains_key(point)))
     }
 
-    /// What a store lacks after an entry, in the order of the log. Changed keys are not among it ([`Self::old_keys_since`]).
+    /// The backlog rows that a store lacks after an entry, in log order. Key changes are excluded ([`Self::old_keys_since`]).
     pub fn owed_to(&self, vault: VaultId, number: u16, after: u64) -> impl Iterator<Item = (u64, &Owed)> {
         let store = self.stores.get(&vault).and_then(|row| row.stores.get(&number));
         let store = store.filter(|store| store.takes());
@@ -221,7 +213,7 @@ impl State {
         rows.filter(move |row| store.is_some_and(|store| lacks((number, store), *row)))
     }
 
-    /// How far a store is behind. Nothing is known to be whole in one that is to be compared.
+    /// A store's replication lag. In a store that needs a resync, all points count as missing.
     pub fn behind(&self, vault: VaultId, number: u16) -> Behind {
         let mut behind = Behind::default();
         for (_, row) in self.owed_to(vault, number, 0) {
@@ -238,14 +230,14 @@ impl State {
         behind
     }
 
-    /// What backups have put into a vault and no cycle has freed, bytes.
+    /// The bytes that backups uploaded to a vault, minus those that garbage collection freed.
     fn stored_in(&self, vault: VaultId) -> u64 {
         let put = self.vaults.get(&vault).map_or(0, |row| row.bytes_stored);
         let freed = self.sweeps.get(&vault).map_or(0, |row| row.bytes_freed);
         put.saturating_sub(freed)
     }
 
-    /// Packs that only other stores than these have for sure. Whoever writes to these relies on none of them, as if they were damaged.
+    /// Packs that only stores outside `here` are known to have. A writer to `here` treats them as damaged, and references none of them.
     pub fn only_elsewhere(&self, vault: VaultId, here: &[u16]) -> Damage {
         let here = here
             .iter()
@@ -257,10 +249,10 @@ impl State {
         elsewhere.flat_map(|(_, row)| row.spans()).collect()
     }
 
-    /// Checks what a session says of the stores of its vault. Returns those in which all of it is whole by the log, too.
+    /// Validates a session's placement report. Returns the reported stores in which the log, too, considers its objects complete.
     ///
-    /// ◆ A point is whole in a store only if its parent is whole there, because it inherits from it. And a store says nothing of sessions that opened before it counted:
-    /// they may have asked it when it still lacked something.
+    /// ◆ A point is complete in a store only if its parent is, because it inherits the parent's data. A store is also ignored for
+    /// sessions that opened before it was in sync: they may have queried it while it still lacked something.
     pub(super) fn check_placed(
         &self,
         (vault, session): (VaultId, SessionId),
@@ -272,12 +264,12 @@ impl State {
             return Ok(Vec::new());
         };
         let Some(placed) = placed else {
-            // It opened when the vault had one store.
+            // The session opened when the vault had one store.
             return match () {
                 () if session.0 >= row.since => {
                     Err(Refusal::invalid("placed", "must say in which stores the objects are"))
                 }
-                // ◆ It wrote to the store that was the only one then.
+                // ◆ The session wrote to the only store of that time.
                 () if session.0 < row.main_since => Err(Refusal::held("the vault has another main store since")),
                 () => Ok(vec![row.main]),
             };
@@ -297,7 +289,7 @@ impl State {
             counts && (!holds(Rule::Parent) || has_parents())
         };
         let whole: BTreeSet<u16> = placed.whole_in.iter().copied().filter(is_whole).collect();
-        // A cycle needs no second copy before it goes on.
+        // Garbage collection does not wait for a second copy.
         let least = match work.items() {
             [] => 1,
             _ => usize::from(row.least),
@@ -312,7 +304,7 @@ impl State {
         Ok(whole.into_iter().collect())
     }
 
-    /// Notes what a session has put. The row stays until all stores have it.
+    /// Adds a backlog row for a session's uploads. The row stays until all stores have them.
     pub(super) fn owe(
         &mut self,
         (vault, session): (VaultId, SessionId),
@@ -325,7 +317,7 @@ impl State {
             return;
         }
         let Some(placed) = placed else {
-            // Nobody knows which packs these are. A compare that begins from now on finds them.
+            // The session's packs are unknown. Any resync that starts from now on finds them.
             return self.doubt_others(vault, "a backup wrote to the main store alone");
         };
         let row = Owed {
@@ -370,7 +362,7 @@ impl State {
         }
     }
 
-    /// A copy job that runs says how far it is.
+    /// Records the progress of a running copy job.
     pub(super) fn note_copied(
         &mut self,
         index: u64,
@@ -384,7 +376,7 @@ impl State {
         self.take_copied(index, place, session, copied)
     }
 
-    /// Takes what a copy job says.
+    /// Applies a copy job's progress report.
     pub(super) fn take_copied(
         &mut self,
         index: u64,
@@ -401,13 +393,13 @@ impl State {
         if copied.level > copied.done || copied.done >= index || copied.passed >= index {
             return Err(Refusal::invalid("copied", "is not what a copy job can have done"));
         }
-        // ◆ A pack that was passed over went later than these points came. So where else their data are follows from a later row, and the store is not level before it
-        // has worked that one off. A newer list may also count since the job read its rows.
+        // ◆ A skipped pack was deleted after these points were committed. A later row says where their data moved, so the store is
+        // not level before it has processed that row. A newer pack list may also have taken effect since the job read its rows.
         let is_early = store.passed.max(copied.passed) > copied.level && holds(Rule::Defer);
         let before = store.level;
         let level = if is_early { before } else { copied.level.max(before) };
         let takes = store.takes();
-        // ◆ A compare that began before the newest doubt says nothing of it.
+        // ◆ A resync that started before the store was last marked for resync does not clear the mark.
         let is_of_doubt = matches!(store.standing, Standing::Doubted { at, .. } if at < session.0);
         let becomes_whole = copied.is_compared && is_of_doubt && !is_early;
         let has_lost_moves = self.has_lost_moves(vault, copied);
@@ -435,7 +427,7 @@ impl State {
                 store.damage = Damage::default();
             }
             if is_mended {
-                // The next verify says whether that is so.
+                // The next verify confirms the repair.
                 store.looks.retain(|look| look.verified.findings == 0);
             }
         });
@@ -459,7 +451,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// ◆ Whether packs are lost that no point was made with. Cycles put them, and what the newest list moved may be in them.
+    /// ◆ Whether lost packs belong to no point's session. Garbage collection wrote those, so they may hold data that the newest list moved.
     fn has_lost_moves(&self, vault: VaultId, copied: &Copied) -> bool {
         let meets = |span: &Span, lost: &Span| span.first <= lost.last && lost.first <= span.last;
         let is_lost = |span: Span| copied.lost.spans().iter().any(|lost| meets(&span, lost));
@@ -468,7 +460,7 @@ impl State {
         !copied.lost.is_empty() && moves.any(|(_, row)| row.spans().any(is_lost))
     }
 
-    /// Whether only this store has something that belongs to no point: what a cycle moved, or changed keys.
+    /// Whether only this store has something that belongs to no point: data that garbage collection moved, or changed keys.
     pub(super) fn has_alone(&self, vault: VaultId, number: u16) -> bool {
         let Ok((row, store)) = self.store(vault, number) else {
             return false;
@@ -477,10 +469,10 @@ impl State {
         self.has_beside(vault, (number, store), &others)
     }
 
-    /// As [`Self::has_alone`], if only these others count.
+    /// Like [`Self::has_alone`], but compares only with `others`.
     pub(super) fn has_beside(&self, vault: VaultId, (number, store): (u16, &Store), others: &[(u16, &Store)]) -> bool {
         let rows = self.owed_after(vault, 0).filter(|(_, owed)| owed.points.is_empty());
-        // One that takes nothing new gets changed keys, and may be the last that has them.
+        // A drained store still gets key changes, and may be the last one that has them.
         let concerns = |owed: &Owed| store.takes() || owed.is_of_keys();
         let mut theirs = rows.filter(|owed| concerns(owed.1) && !lacks((number, store), *owed));
         theirs.any(|owed| others.iter().all(|other| lacks(*other, owed)))
@@ -496,7 +488,7 @@ impl State {
         stores.all(|(number, store)| !lacks((*number, store), row))
     }
 
-    /// Drops rows of some entries that all stores have worked off.
+    /// Drops the rows in `entries` that all stores have processed.
     pub(super) fn drop_settled(&mut self, vault: VaultId, entries: RangeInclusive<u64>) {
         let rows = self.owed.range((vault, *entries.start())..=(vault, *entries.end()));
         let settled = rows.filter(|((_, index), row)| self.is_settled(vault, (*index, row)));
@@ -512,7 +504,7 @@ impl State {
         }
     }
 
-    /// What was owed in a vault says nothing any more.
+    /// Clears a vault's backlog and its records of left-out points.
     pub(super) fn forget_owed(&mut self, vault: VaultId) {
         let all: Vec<u64> = self.owed_after(vault, 0).map(|(index, _)| index).collect();
         for index in all {
@@ -521,13 +513,13 @@ impl State {
         self.forget_left_out(vault);
     }
 
-    /// There are too many rows. The store that is furthest behind is compared instead, and needs none of them.
+    /// Shrinks an overfull backlog: marks the replica that lags most for a resync, which needs no rows.
     fn compare_the_last(&mut self, vault: VaultId) {
         let Some(row) = self.stores.get(&vault) else { return };
         let others = row.taking().filter(|(number, _)| *number != row.main);
         let last = others.min_by_key(|(_, store)| store.level);
         let last = last.map(|(number, store)| match &store.standing {
-            // One that is new stays so.
+            // Keep the reason, so that a new store still shows as new.
             Standing::Doubted { why, .. } => (number, why.clone()),
             _ => (number, String::from("it is too far behind")),
         });

@@ -1,10 +1,10 @@
-//! Remembers the newest certificate of each worker, by its end.
+//! Tracks the expiry time of each worker's newest certificate.
 //!
-//! A worker may renew an expired certificate, because machines rest for longer than certificates last. An old copy of its disk
-//! must not be able to do so. So the log remembers the end of the newest certificate that each worker has *used*. A certificate
-//! that was never used does not count. Its answer may have been lost, and then the worker has only the one before.
+//! A worker may renew an expired certificate, because a host can be off for longer than a certificate lasts. An old copy of its disk
+//! must not be able to do so. So the log records the expiry of the newest certificate that each worker has *used*. An unused
+//! certificate does not count: the renewal response may have been lost, and then the worker has only the previous one.
 //!
-//! The leader decides which one is newer, and proposes the note (`lead::certificates::used_certificates`). This module only keeps it.
+//! The leader decides which one is newer, and proposes the entry (`leader::certificates::used_certificates`). This module only stores it.
 
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ pub const NODE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// The newest certificate that a worker used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Newest {
-    /// When it ends, Unix seconds.
+    /// The expiry time, Unix seconds.
     pub ends: i64,
 }
 
 impl State {
-    /// When the newest certificate ends that a worker used, Unix seconds; none: it has used no other than its first.
+    /// The expiry of the newest certificate that a worker used, Unix seconds; `None` if it has used only its first.
     pub fn newest_certificate(&self, worker: WorkerId) -> Option<i64> {
         self.certificates.get(&worker).map(|newest| newest.ends)
     }
@@ -36,7 +36,7 @@ impl State {
         check_batch("used", used)?;
         let mut noted = 0;
         for (worker, ends) in used {
-            // Somebody may have removed a worker since the leader looked.
+            // The worker may have been removed since the leader proposed this.
             if self.present_worker(*worker).is_ok() {
                 self.certificates.insert(*worker, Newest { ends: *ends });
                 noted += 1;

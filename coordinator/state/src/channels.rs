@@ -1,8 +1,8 @@
-//! Channels of notifications: who gets messages, what was reported, and which messages wait.
+//! Notification channels, the record of what was reported, and the outbox.
 //!
-//! The leader decides what needs a message (`notify::decide`). One entry then records what was reported, and
-//! adds the messages. A message stays until a receiver accepts it or it is given up, so a new leader sends what is
-//! left. Its number follows from its entry, so a message that is sent twice has the same number.
+//! The leader decides what needs a message (`notify::decide`). One entry then records what was reported, and queues the messages.
+//! A message stays queued until it is delivered or dropped, so a new leader sends the rest.
+//! A message's number derives from its entry, so a duplicate delivery has the same number.
 
 use std::collections::BTreeSet;
 
@@ -17,30 +17,30 @@ use super::texts::{
     LONG_LINE_MAX, check_batch, check_blob, check_count, check_label, check_line, check_long_line, check_name,
 };
 
-/// Channels of a cluster: each is a series of the metrics, and a request at a time of the leader.
+/// The most channels per cluster. Each costs a metric series, and one concurrent request of the leader.
 pub const CHANNELS_MAX: usize = 50;
-/// How many messages of a channel may wait: enough for a receiver that is away for a day, or half an hour of a cluster in trouble. The oldest go first.
+/// The most queued messages per channel: enough for a day's receiver outage, or half an hour of a failing cluster. The oldest go first.
 pub(crate) const WAITING_MAX: usize = 100;
-/// Things that a message names. It says how many more there are.
+/// The most objects that a message lists. It only counts the others.
 pub const NOTES_MAX: usize = 50;
-/// Messages of one entry: all causes to all channels.
+/// The most messages per entry: enough for all causes on all channels.
 pub const MESSAGES_MAX: usize = 256;
 const ADDRESSES_MAX: usize = 20;
-/// Vaults that a channel is for; of more, it is for all.
+/// The most vaults in a channel's filter. For more, use no filter.
 const VAULTS_MAX: usize = 100;
 /// Longest sentence of a message, bytes: an error with its hint.
 pub const SENTENCE_MAX: usize = 600;
 
-/// Why somebody is told.
+/// The reason for a notification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
-    /// Backups, restores or verifies failed for good, or a worker, coordinator or store is lost.
+    /// A backup, restore or verify failed permanently, or a worker, coordinator or store is lost.
     Failure,
-    /// What had failed, was late or damaged is as it should be again.
+    /// Something that had failed, was late or was damaged is healthy again.
     Recovery,
     Late,
     Finding,
-    /// The report of a day, or of a week.
+    /// A daily or weekly report.
     Digest,
 }
 
@@ -62,16 +62,16 @@ impl Cause {
     }
 }
 
-/// Where messages go; what of it is secret is not here.
+/// A channel's destination, without its secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
     Webhook {
         /// `https://host:port`, without the rest of the URL.
         origin: String,
     },
-    /// What Slack and those like it take.
+    /// A Slack-compatible webhook.
     Slack {
-        /// As of a webhook.
+        /// `https://host:port`, without the rest of the URL.
         origin: String,
     },
     Email {
@@ -92,29 +92,27 @@ impl std::fmt::Display for Target {
     }
 }
 
-/// When a channel gets a report of everything.
+/// The schedule of a channel's digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DigestSpec {
-    /// `daily 07:00`, `weekly mon 07:00`; read again by who leads.
+    /// `daily 07:00`, `weekly mon 07:00`; the leader parses it again.
     pub schedule: String,
     pub zone: String,
 }
 
-/// A channel as it was asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelSpec {
     pub name: String,
     pub target: Target,
-    /// What is told.
     pub on: BTreeSet<Cause>,
-    /// Of which vaults; none: of all.
+    /// Empty: all vaults.
     pub vaults: BTreeSet<VaultId>,
     pub digest: Option<DigestSpec>,
     /// URL, password, signing key and the console's address, wrapped by the cluster key.
     pub secret: Vec<u8>,
 }
 
-/// Why a channel does not take messages.
+/// A channel's current delivery failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelTrouble {
     pub since: Time,
@@ -127,14 +125,14 @@ pub struct ChannelTrouble {
 pub struct Channel {
     pub spec: ChannelSpec,
     pub since: Time,
-    /// The log index that made it.
+    /// The log index that created the channel.
     pub version: u64,
-    /// The digest's newest moment that was told, or passed before there was a channel.
+    /// The newest scheduled digest time that was handled, or the channel's creation time.
     pub digest_at: Time,
     pub taken: u64,
-    /// Attempts that it did not take.
+    /// Failed delivery attempts.
     pub refused: u64,
-    /// Messages that were given up.
+    /// Messages that were dropped undelivered.
     pub lost: u64,
     pub taken_at: Option<Time>,
     pub trouble: Option<ChannelTrouble>,
@@ -142,19 +140,19 @@ pub struct Channel {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ToldOf {
-    /// When, of a cause, anything was told last.
+    /// The last notification with this cause.
     Cause(Cause),
     Failing(ItemId),
     Late(ItemId),
-    /// That a vault has damage.
+    /// A vault has damage.
     Finding(VaultId),
-    /// The newest entry that told anything.
+    /// The newest entry that reported anything.
     Newest,
-    /// That a worker is silent.
+    /// A worker is offline.
     Worker(WorkerId),
-    /// That a coordinator is silent.
+    /// A coordinator is offline.
     Coordinator(MemberId),
-    /// That a store of a vault is in danger.
+    /// A store of a vault is at risk.
     Store(VaultId, u16),
 }
 
@@ -165,7 +163,7 @@ impl ToldOf {
 }
 
 impl Telling {
-    /// Whether it names a worker, coordinator or store, which older forms do not know.
+    /// Whether it names a worker, coordinator or store, which older log versions do not support.
     pub(super) fn is_of_outages(&self) -> bool {
         self.told.iter().any(|(of, _)| of.is_outage())
     }
@@ -209,9 +207,9 @@ impl RowKey for ToldOf {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Told {
     pub at: Time,
-    /// Of a failure the job; of a finding the verify; of the newest entry its index.
+    /// The failed job, the verify that found damage, or the newest entry's index.
     pub number: u64,
-    /// Of a finding, the points that were harmed.
+    /// For damage, the number of corrupt points.
     pub count: u64,
 }
 
@@ -221,7 +219,7 @@ impl Told {
     }
 }
 
-/// What kind of thing a note is about.
+/// The kind of object that a note is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Thing {
     #[default]
@@ -249,7 +247,7 @@ impl Thing {
     }
 }
 
-/// One thing that a message names.
+/// One object that a message lists.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Note {
     pub thing: Thing,
@@ -257,13 +255,13 @@ pub struct Note {
     pub vault: String,
     /// The policy's name; may be empty.
     pub policy: String,
-    /// Since when it is so.
+    /// When the condition began.
     pub since: Time,
     /// Its last good backup.
     pub last_good: Option<Time>,
-    /// The job that tells more; 0: none.
+    /// The job with the details; 0: none.
     pub job: u64,
-    /// Backups that failed in a row, or points that are harmed; 0 of a restore or a verify.
+    /// Consecutive failed backups, or corrupt points; 0 for a restore or a verify.
     pub count: u64,
     pub why: String,
     /// What to do; may be empty.
@@ -273,16 +271,15 @@ pub struct Note {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     pub cause: Cause,
-    /// When it was decided.
     pub at: Time,
     pub notes: Vec<Note>,
-    /// How many more there are that it does not name.
+    /// The number of further objects that `notes` omits.
     pub more: u64,
-    /// Of a digest what is counted; of failures the restores and verifies among them.
+    /// A digest's totals, or the number of restores and verifies among the failures.
     pub counts: Vec<(String, u64)>,
 }
 
-/// A message that waits to be taken.
+/// A message in the outbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parcel {
     pub channel: String,
@@ -295,26 +292,25 @@ pub struct Telling {
     /// The newest entry that reported anything, as the proposer knew it. If there is a newer one, this is refused, so
     /// that nothing is reported twice for one reason.
     pub seen: u64,
-    /// What is to be remembered; none: forgotten.
+    /// Updates to the record of what was reported; `None` deletes a row.
     pub told: Vec<(ToldOf, Option<Told>)>,
     pub messages: Vec<(String, Message)>,
-    /// Channels whose digest was looked at, and its moment.
+    /// Channels whose digest was handled, with its scheduled time.
     pub digests: Vec<(String, Time)>,
 }
 
-/// What came of an attempt to send.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SendOutcome {
     Taken,
-    /// It was not, and is tried again.
+    /// Delivery failed, and will be retried.
     Later {
-        /// Why, without secrets.
+        /// Contains no secrets.
         error: String,
         next: Time,
     },
-    /// It was not, and is given up.
+    /// Delivery failed, and the message is dropped.
     Lost {
-        /// Why, without secrets.
+        /// Contains no secrets.
         error: String,
         /// When the channel is tried again, with another message.
         next: Time,
@@ -349,7 +345,7 @@ fn check_message(message: &Message) -> Result<(), Refusal> {
 }
 
 impl State {
-    /// The newest entry that told anything; 0: none.
+    /// The newest entry that reported anything; 0: none.
     pub fn told_newest(&self) -> u64 {
         self.told.get(&ToldOf::Newest).map_or(0, |told| told.number)
     }
@@ -413,7 +409,7 @@ impl State {
         }
         self.outbox.retain(|_, parcel| parcel.channel != name);
         if self.channels.is_empty() {
-            // Nobody hears when these problems end. The next new channel hears what is wrong then.
+            // No channel is left to receive the recovery messages. The next new channel is notified of the problems of that time.
             self.told.retain(|of, _| *of == ToldOf::Newest);
         }
         Ok(Reply::Done)
@@ -464,7 +460,7 @@ impl State {
                 message: message.clone(),
                 attempts: 0,
             };
-            // Entries come one after another, so their numbers never overlap.
+            // Log indexes are unique, so the message numbers of two entries never overlap.
             self.outbox.insert(index * MESSAGES_MAX as u64 + place, parcel);
         }
         Ok(Reply::Done)
@@ -504,7 +500,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// The receiver is there again, and what waits need not: until another message is not taken, nothing is wrong with the channel.
+    /// Clears a channel's failure after a successful test, so that queued messages are sent without further delay.
     pub(super) fn note_tested(&mut self, name: &str) -> Result<Reply, Refusal> {
         self.channels.known("channel", &name.to_owned())?;
         self.channels.change(&name.to_owned(), |row| row.trouble = None);

@@ -1,16 +1,16 @@
-//! The log's clock: what stops while it is in doubt, and how a home's clock goes back after a command whose clock was ahead.
+//! The log's clock: what stops while it is untrusted, and how a home sets it back after a command whose clock was ahead.
 //!
 //! Leaders stamp the entries, and the clock is the highest stamp. So if one command of a home runs with a clock that is a
-//! year ahead, the log would stay a year ahead. Points would get wrong dates, schedules would stand still, and points would
-//! expire before their time. Therefore the next command says in an entry that the clock was ahead, and the clock goes back.
+//! year ahead, the log would stay a year ahead. Points would get wrong dates, schedules would stall, and points would
+//! expire early. Therefore the next command proposes an entry that sets the clock back.
 //!
-//! **Why this removes nothing.** Expiry depends on the clock. The clock may go back wrongly, if the present command's
-//! clock is the wrong one. Then everything seems younger than it is, and stays. From that entry on nothing expires
-//! until another command has found the same time (`process::clock`). A point gets another date only if its own
-//! manifest says that it was made before now. So if the clock goes forward again, everything is as before.
+//! **Why this deletes nothing.** Expiry depends on the clock. The clock may go back wrongly, if the current command's
+//! clock is the wrong one. Then everything seems younger than it is, and is kept. From that entry on nothing expires
+//! until another command confirms the time (`process::clock`). A point is redated only if its own manifest
+//! says that it was made before now. So if the clock goes forward again, everything is as before.
 //!
-//! **Nothing depends on its order.** Leases, sessions and jobs have numbers of the log. Some rows have times from the wrong clock.
-//! These are set back if something waits for them. Points keep theirs here, because their manifests know more ([`super::dates`]).
+//! **Ordering never uses the clock.** Leases, sessions and jobs are numbered by log index. Rows with times from the wrong clock
+//! are set back if something waits for them. Points keep their times here, and are corrected from their manifests ([`super::dates`]).
 
 use super::audit::{BELIEVED, CONFIRMED, NOTED, REFOUNDED, STOPPED, TURNED};
 use super::command::Command;
@@ -19,29 +19,29 @@ use super::reply::{Refusal, Reply};
 use super::rows::{Audited, JobState};
 use super::{FOUNDED_AGAIN, State, UNDO_MS};
 
-/// 2026-01-01: no clock is right that shows an earlier time than that at which this program was written.
+/// 2026-01-01. A clock that shows a time before this program was written is wrong.
 pub(super) const WRITTEN: Time = Time(1_767_225_600_000);
-/// A log may run so much faster than time, milliseconds: its stamps are drawn towards a wall clock.
+/// How far the log's clock may run ahead of elapsed time, in milliseconds, because its stamps are slewed towards a wall clock.
 const SLACK_MS: i64 = 60 * 1000;
-/// What a leader notes after a step that it did not see, because the cluster was off.
+/// The note that a leader writes after a clock step that it did not observe, because the cluster was off.
 const RESTED: &str = "rest";
-/// A log that is not older may have begun with a clock that was ahead, milliseconds.
+/// A log up to this age, in milliseconds, may have started with a clock that was ahead.
 const YOUNG_MS: i64 = 24 * 3600 * 1000;
 
-/// Whether an entry of the trail ended a doubt about the clock.
+/// Whether an audit entry made the clock trusted again.
 pub(super) fn settles(entry: &Audited) -> bool {
     matches!(entry.action.as_str(), CONFIRMED | BELIEVED) && entry.outcome == "done"
 }
 
 impl State {
-    /// The note right after a step that stopped expiry, if the cluster was off before it.
+    /// The note that directly follows a clock step that stopped expiry, if the cluster was off before the step.
     pub fn rested() -> Command {
         Command::note(RESTED, "no coordinator ran before the clock stepped")
     }
 
-    /// Whether only times in which the cluster was off have stopped expiry since the clock was last believed, according to the audit trail.
+    /// Whether downtime explains every clock step that stopped expiry since the clock was last trusted, according to the audit trail.
     ///
-    /// Leaders of the version before do not note a rest, and the trail forgets its oldest entries. A step without its note waits for a person.
+    /// Leaders of the previous version do not note downtime, and the trail drops its oldest entries. A step without a note needs a user.
     pub fn has_only_rested(&self) -> bool {
         let mut is_noted = false;
         let mut has_rested = false;
@@ -56,9 +56,7 @@ impl State {
         has_rested
     }
 
-    /// Whether the clocks of a cluster were believed less than `UNDO_MS` ago, and no person has confirmed them since.
-    ///
-    /// Cost: a look at the audit trail of that time.
+    /// Whether the clock was trusted automatically less than `UNDO_MS` ago, and no user has confirmed it since. Scans that period's audit trail.
     pub fn believed_lately(&self, now: Time) -> bool {
         let newest = self.audit.values().rev();
         let mut lately = newest.take_while(|entry| now.since(entry.time) < UNDO_MS);
@@ -67,7 +65,7 @@ impl State {
             .is_some_and(|entry| entry.action == BELIEVED)
     }
 
-    /// Ends a doubt that no person has looked at. Whoever leads sees to it that the doubt is only about a rest (`node::clock`).
+    /// Trusts the clock again without a user's confirmation. The leader ensures that only downtime caused the step (`node::clock`).
     pub(super) fn believe_clock(&mut self) -> Result<Reply, Refusal> {
         if !self.clock.clock_is_doubted() {
             return Err(Refusal::held("no clock is in doubt"));
@@ -90,14 +88,14 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// When the clock last stepped so far that nothing expired after it, as the audit trail tells.
+    /// The time of the last clock step that stopped expiry, according to the audit trail.
     pub fn clock_stepped_at(&self) -> Option<Time> {
         let mut newest = self.audit.values().rev();
         let step = newest.find(|entry| matches!(entry.action.as_str(), STOPPED | TURNED));
         step.map(|entry| entry.time)
     }
 
-    /// How often the clock has stepped so far since it was last confirmed, and when it first did.
+    /// The number of clock steps that stopped expiry since the last confirmation, and the time of the first.
     pub fn steps_in_doubt(&self) -> (usize, Option<Time>) {
         let newest = self.audit.values().rev();
         let since = newest.take_while(|entry| !settles(entry));
@@ -105,7 +103,7 @@ impl State {
         steps.fold((0, None), |(count, _), entry| (count + 1, Some(entry.time)))
     }
 
-    /// Moments at which something was done, in no order.
+    /// The times of all audit entries, jobs and points, unordered.
     fn moments(&self) -> impl Iterator<Item = Time> + '_ {
         let jobs = self.jobs.values().flat_map(|job| {
             let attempts = job
@@ -118,14 +116,14 @@ impl State {
         audited.chain(jobs).chain(self.points.values().map(|point| point.time))
     }
 
-    /// Whether a home's clock was ahead in earlier commands, if it now shows an earlier time than the log. Otherwise it is behind now.
+    /// Decides why a home's wall clock is earlier than the log's. True: it was ahead in earlier commands. False: it is behind now.
     ///
     /// A wrong answer would give new points wrong dates. So the answer is yes only if all of this is true:
-    /// - the clock went past the present time in a step of more than a week, which stopped expiry and is in the audit trail. Clocks that are
-    ///   hours or days behind make no such step, for instance after a start with local time, or with an empty battery during daily work;
-    /// - nothing was done between the present time and that step;
-    /// - what was done since the step fits between the last thing before it and now, and now is nearer to that;
-    /// - or the log is a day old at most, and began with the wrong clock.
+    /// - the clock skipped the present time in an audited step of more than a week, which stopped expiry. A clock that is hours or days
+    ///   behind makes no such step, for instance after a boot with local time, or with an empty battery during daily use;
+    /// - nothing happened between the present time and that step;
+    /// - the activity since the step fits between the last event before it and now, and now is nearer to that event than to the step's end;
+    /// - or the log is at most a day old, and started with the wrong clock.
     pub fn clock_was_ahead(&self, wall: Time) -> bool {
         let now = self.clock.now;
         if wall >= now || wall < WRITTEN {
@@ -148,7 +146,7 @@ impl State {
             && done_in <= wall.since(before).saturating_add(SLACK_MS)
     }
 
-    /// Sets the clock to `to`. Whatever waits for a time by the earlier clock waits no longer than from now.
+    /// Sets the clock back to `to`, and clamps later timestamps to it so that nothing keeps waiting for them.
     pub(super) fn turn_clock_back(&mut self, to: Time) -> Result<Reply, Refusal> {
         let now = self.clock.now;
         if to >= now || to < WRITTEN {
@@ -161,7 +159,7 @@ impl State {
         self.policies.change_all(|policy| {
             if policy.since > to {
                 policy.since = to;
-                // The leader compiles the schedule for this version, with its beginning.
+                // The leader compiles the schedule, with its start time, once per version.
                 policy.version = index;
             }
         });

@@ -1,4 +1,4 @@
-//! The cluster itself: its founding and the form of its entries.
+//! Bootstraps the cluster and raises its log version.
 
 use super::command::Founding;
 use super::reply::{Refusal, Reply};
@@ -35,8 +35,8 @@ impl State {
         if to <= self.clock.form {
             return Ok(Reply::Done);
         }
-        // Do not check whether this program knows the form. Members of two versions would answer differently, and their
-        // states would differ. A member that does not know the form stops at the first entry that has it.
+        // Do not check whether this program supports the log version: members of two versions would answer differently, and their
+        // states would diverge. A member without support stops at the first entry of that version.
         if to != self.clock.form + 1 {
             return Err(Refusal::invalid("to", "forms are raised one by one"));
         }

@@ -1,5 +1,4 @@
-//! Every command for the state. Commands contain only values: whoever proposes one has drawn the random numbers, done
-//! the computing and read the clock.
+//! All commands of the state machine. They hold only values: the proposer has already drawn random numbers and read the clock.
 //!
 //! New variants and tables come last, and old ones never change their meaning. So logs and rows of older programs stay readable.
 
@@ -39,496 +38,386 @@ pub use super::work::{JobSpec, MachineTarget, Made, Reach, RestoreTarget, Urgenc
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[strum_discriminants(name(CommandKind), derive(PartialOrd))]
 pub enum Command {
-    /// The first: makes the cluster.
+    /// Bootstraps the cluster. It is the first command of a log.
     Found(Founding),
-    /// From here on entries of this form may be written. Proposed by a leader that knows the form and has found that every member does: one that does
-    /// not stops at the first entry of it.
+    /// Allows entries of log version `to`. The leader first checks that every member supports it: any other would stop at the first such entry.
     RaiseVersion {
-        /// The form.
         to: u16,
     },
     /// The leader's wall clock stepped by more than an hour: retention and every expiry stop.
     StopExpiry {
-        /// By how much it stepped, milliseconds.
+        /// The size of the step, milliseconds.
         step: i64,
     },
-    /// A person looked at the clocks: expiry goes on.
+    /// A user confirms that the clocks are right, and expiry resumes.
     ConfirmClock,
-    /// A coordinator was given a number and a certificate.
+    /// Adds a coordinator that was issued an id and a certificate.
     AddMember(MemberSpec),
-    /// A coordinator is gone for good; its number is refused from here on.
+    /// Removes a coordinator permanently; its id is refused from now on.
     RemoveMember {
-        /// Its number.
         member: MemberId,
     },
 
-    /// Enters a vault; a worker will make or claim it.
+    /// Adds a vault; a worker will create or claim it.
     AddVault(VaultSpec),
-    /// Forgets a vault that no item uses, and what is known of its points. Its objects stay. Answers with how many points and items went while there are
-    /// more: then it is to be asked again.
+    /// Forgets an unused vault and its points; its objects stay. While more remain, replies with the number of points and items dropped,
+    /// and must be repeated.
     RemoveVault {
-        /// The vault.
         vault: VaultId,
     },
-    /// Makes a policy.
     CreatePolicy {
-        /// Drawn by who proposes.
+        /// Random, drawn by the proposer.
         policy: PolicyId,
-        /// What it says, checked.
         spec: PolicySpec,
     },
-    /// Changes a policy as a whole.
+    /// Replaces a policy's whole spec.
     UpdatePolicy {
-        /// The policy.
         policy: PolicyId,
-        /// The version that was read; another now refuses. 0: whatever it is.
+        /// The version that the caller read; a mismatch is refused. 0 skips the check.
         version: u64,
-        /// What it says, checked.
         spec: PolicySpec,
     },
     /// Removes a policy that no item uses.
     RemovePolicy {
-        /// The policy.
         policy: PolicyId,
     },
-    /// Protects a machine.
     Protect {
-        /// Drawn by who proposes.
+        /// Random, drawn by the proposer.
         item: ItemId,
-        /// What it is.
         spec: ItemSpec,
-        /// Also if a machine of that name is protected in another vault.
+        /// Proceed even if an item of that name is protected in another vault.
         also: bool,
     },
-    /// Changes an item as a whole. Of one that is not protected any more, the policy.
+    /// Replaces an item's whole spec. For an unprotected item, only the policy may change.
     UpdateItem {
-        /// The item.
         item: ItemId,
-        /// The version that was read; another now refuses. 0: whatever it is.
+        /// The version that the caller read; a mismatch is refused. 0 skips the check.
         version: u64,
-        /// What it is.
         spec: ItemSpec,
     },
-    /// No more backups of it; its points stay as their retention says.
+    /// Stops an item's backups; retention still applies to its points.
     Unprotect {
-        /// The item.
         item: ItemId,
     },
 
-    /// Keeps a point whatever retention says, until released.
+    /// Places a legal hold: the point is kept regardless of retention until it is released.
     Hold {
-        /// The point.
         point: PointId,
-        /// Why, for people.
         reason: String,
     },
-    /// Ends a hold.
+    /// Releases a legal hold.
     Release {
-        /// The point.
         point: PointId,
     },
-    /// Hides points; each can be shown again until it is finally removed.
+    /// Soft-deletes points; each can be undeleted until it is given up.
     HidePoints {
-        /// The points.
         points: Vec<PointId>,
-        /// Whether retention did (else a person).
+        /// True for retention, false for a user's request.
         by_retention: bool,
     },
-    /// Shows a hidden point again.
+    /// Undeletes a soft-deleted point.
     ShowPoint {
-        /// The point.
         point: PointId,
     },
-    /// Gives up points whose time to be shown again has passed.
+    /// Permanently gives up points whose undelete period has passed.
     GiveUpPoints {
-        /// The points.
         points: Vec<PointId>,
     },
-    /// Enters points found in a vault: of a catalogue, or of a home that the cluster took over.
+    /// Adds points found in a vault, from a catalogue or from a home that the cluster took over.
     AdoptPoints {
-        /// The vault.
         vault: VaultId,
-        /// The points, with their items' names.
         points: Vec<AdoptedPoint>,
     },
 
-    /// Queues a job.
     Enqueue(JobSpec),
-    /// Gives a queued job to a worker: opens its session.
+    /// Leases a queued job to a worker, and opens its session.
     Lease {
-        /// The job.
         job: JobId,
-        /// To whom.
         worker: WorkerId,
-        /// The worker's life that asked. Another one now refuses.
+        /// The worker incarnation that asked. The lease is refused if another one has registered since.
         life: [u8; 16],
     },
-    /// The worker was not heard of in time, or has a new life.
+    /// Ends a lease because the worker's heartbeats timed out or the worker restarted.
     ExpireLease {
-        /// The job.
         job: JobId,
-        /// The lease.
         epoch: Epoch,
-        /// When it may be tried again; none: it has failed.
+        /// `None`: the job has failed permanently.
         retry_at: Option<Time>,
     },
-    /// The attempt is done, and its point, if it made one, counts.
+    /// Completes an attempt, and commits its point if it made one.
     Complete(Completion),
-    /// The attempt failed.
     Fail {
-        /// The job.
         job: JobId,
-        /// The lease.
         epoch: Epoch,
-        /// Why.
         failure: Failure,
-        /// When it is tried again; none: the job has failed.
+        /// `None`: the job has failed permanently.
         retry_at: Option<Time>,
     },
-    /// Nobody wants the job any more.
     Cancel {
-        /// The job.
         job: JobId,
     },
-    /// Queues a job that failed or was cancelled once more.
+    /// Requeues a failed or cancelled job.
     Retry {
-        /// The job.
         job: JobId,
     },
 
-    /// A worker was given a number and a certificate.
+    /// Adds a worker that was issued an id and a certificate.
     AddWorker(WorkerSpec),
-    /// A worker's process has started, and says what it can do.
+    /// A worker process has started, and reports its capabilities.
     Register {
-        /// The worker.
         worker: WorkerId,
-        /// Drawn by the process: its life.
+        /// The process's random incarnation id.
         life: [u8; 16],
-        /// What it can do.
         facts: WorkerFacts,
-        /// The life that used the databases of its slots last, when they are as that one left them; none: there are none, or they are in doubt.
+        /// The incarnation that last used the slot databases, if they are unchanged since; `None` if they are missing or untrusted.
         kept_life: Option<[u8; 16]>,
     },
-    /// A worker gets no new leases, or gets them again.
+    /// Stops or resumes new leases for a worker.
     Drain {
-        /// The worker.
         worker: WorkerId,
-        /// Whether it drains.
         drained: bool,
     },
-    /// A worker is gone for good; its number is refused from here on.
+    /// Removes a worker permanently; its id is refused from now on.
     RemoveWorker {
-        /// The worker.
         worker: WorkerId,
     },
     /// Gives slots of the index to workers; each grant has a new owner epoch.
     GrantSlots {
-        /// The newest grant that was looked at: another one now refuses, so that nothing is granted twice for one reason.
+        /// The newest grant that the proposer saw. A mismatch is refused, so that nothing is granted twice for one reason.
         seen: u64,
         /// Slots and their owners.
         grants: Vec<(u16, WorkerId)>,
     },
-    /// Damage was found in a vault: commits that did not look since are refused.
+    /// Reports damage in a vault. From now on, sessions that have not checked it cannot commit.
     ReportFindings {
-        /// The vault.
         vault: VaultId,
-        /// Points that it harms.
+        /// The corrupt points.
         harmed: Vec<PointId>,
     },
 
-    /// Makes a token of a person or a program.
     CreateApiToken(ApiTokenSpec),
-    /// Makes a token with which nodes join.
     CreateJoinToken(JoinTokenSpec),
-    /// Ends a token of either kind.
+    /// Revokes an API token or a join token.
     RevokeToken {
-        /// The token.
         token: TokenId,
     },
-    /// A thing that changes nothing was allowed and is worth remembering (a look at the audit trail, a control-plane backup).
+    /// Audits a permitted action that changes nothing, such as reading the audit trail or backing up the control plane.
     Note {
-        /// What was done.
         action: String,
-        /// To what.
         object: String,
     },
-    /// Sets a rule of a limit; one of the same windows is replaced.
+    /// Sets one rule of a limit, replacing any rule with the same windows.
     SetLimit {
-        /// What it binds.
         subject: LimitSubject,
-        /// What it says, checked.
         rule: LimitRule,
     },
     /// Removes a limit, or one rule of it.
     RemoveLimit {
-        /// What it binds.
         subject: LimitSubject,
-        /// Of the rule; none: all rules.
+        /// Selects the rule; `None` removes all rules.
         windows: Option<Vec<String>>,
     },
-    /// Makes a channel of notifications.
     AddChannel(ChannelSpec),
-    /// Removes a channel, and what waits for it.
+    /// Removes a notification channel and its queued messages.
     RemoveChannel {
-        /// Its name.
         name: String,
     },
-    /// Something is told: messages wait to be sent.
+    /// Queues notifications, and records what they report.
     Tell(Telling),
-    /// What came of an attempt to send a message.
+    /// Records the outcome of a delivery attempt.
     NoteSent {
-        /// Its number.
         message: u64,
-        /// What came of it.
         outcome: SendOutcome,
     },
-    /// Keeps what a worker logged of an attempt of its own.
+    /// Stores the job log of one of the worker's own attempts.
     KeepLog {
-        /// The job.
         job: JobId,
-        /// The attempt's lease.
         epoch: Epoch,
         /// As the worker encoded it: at most `LOG_BYTES_MAX`.
         log: Vec<u8>,
     },
-    /// A channel took a message that somebody tried it with: it is in no trouble any more.
+    /// A test message was delivered, which clears the channel's failure.
     NoteTested {
-        /// Its name.
         channel: String,
     },
     /// Workers have used newer certificates than before.
     NoteCertificates {
-        /// Of each when it ends, Unix seconds.
+        /// Each certificate's expiry, Unix seconds.
         used: Vec<(WorkerId, i64)>,
     },
-    /// An earlier command of a home had a clock that was ahead: the log's goes back to the present one. Nothing expires until another command has the same.
+    /// Sets the log's clock back after a home's command ran with a clock that was ahead. Nothing expires until another command confirms the time.
     TurnClockBack {
-        /// The time now.
         to: Time,
     },
-    /// Points get other dates, as their manifests say.
+    /// Corrects the dates of points from their manifests.
     DatePoints {
-        /// The points, and when each was made.
         points: Vec<(PointId, Time)>,
     },
-    /// A vault's store is found elsewhere: a home that it lies in was moved.
+    /// Changes a vault's store URL after the home that contains it was moved.
     MoveVault {
-        /// The vault.
         vault: VaultId,
-        /// Where it is now: one object_store URL without secrets.
+        /// One object_store URL without secrets.
         url: String,
     },
-    /// After a time in which the cluster was off, its clocks have agreed for a day: expiry goes on.
+    /// Resumes expiry after cluster downtime, once the clocks have agreed for a day.
     BelieveClock,
 
-    /// As [`Self::Protect`], of a machine that may run. `spec` may name no disks: its worker finds them.
+    /// Like [`Self::Protect`], for a VM that may be running. `spec` may name no disks: the worker discovers them.
     ProtectMachine {
-        /// Drawn by who proposes.
+        /// Random, drawn by the proposer.
         item: ItemId,
-        /// What it is.
         spec: ItemSpec,
-        /// The machine, and how it is backed up.
         machine: MachineSpec,
-        /// Also if the machine, or one of that name, is protected in another vault.
+        /// Proceed even if this VM, or an item of that name, is protected in another vault.
         also: bool,
     },
-    /// As [`Self::UpdateItem`]; the item is this machine from here on. Its disks stay, so that each finds itself in earlier points by its path.
+    /// Like [`Self::UpdateItem`], and binds the item to this VM. Its disks stay, so that each is matched with earlier points by its path.
     SetMachine {
-        /// The item.
         item: ItemId,
-        /// The version that was read; another now refuses. 0: whatever it is.
+        /// The version that the caller read; a mismatch is refused. 0 skips the check.
         version: u64,
-        /// What it is.
         spec: ItemSpec,
-        /// The machine, and how it is backed up.
         machine: MachineSpec,
     },
-    /// Makes a policy or changes it as a whole, and says whether its machines belong together.
+    /// Creates or replaces a policy, and sets whether its VMs form a consistency group.
     SetTogether {
-        /// The policy.
         policy: PolicyId,
-        /// The version that was read, as in [`Self::UpdatePolicy`]. None: the policy is made.
+        /// The version that the caller read, as in [`Self::UpdatePolicy`]. `None` creates the policy.
         version: Option<u64>,
-        /// What it says, checked.
         spec: PolicySpec,
-        /// How its machines are held; none: each is backed up by itself.
+        /// How the group's VMs are quiesced; `None`: each is backed up separately.
         together: Option<Together>,
     },
-    /// Adds a rule that protects new machines.
+    /// Adds a rule that protects new VMs automatically.
     AddRule {
-        /// Its name.
         name: String,
-        /// What it says.
         spec: RuleSpec,
     },
     /// Removes a rule. What it has protected stays protected.
     RemoveRule {
-        /// Its name.
         name: String,
     },
-    /// Notes that somebody does not want a machine protected. An item has its files, and is unprotected right afterwards.
+    /// Excludes a VM from automatic protection. `item` covers its disk files, and is unprotected right afterwards.
     DeclineMachine {
-        /// The machine, as a worker sees it.
         machine: MachineId,
-        /// The item.
         item: ItemId,
     },
-    /// Begins a cycle that frees space in a vault. The number of this entry is its number.
+    /// Starts a garbage collection run. This entry's index identifies the run.
     BeginSweep {
-        /// The vault.
         vault: VaultId,
-        /// How it goes.
         spec: SweepSpec,
     },
-    /// Ends a cycle before its list counts.
+    /// Ends a garbage collection run before its pack list takes effect.
     EndSweep {
-        /// The vault.
         vault: VaultId,
-        /// The cycle.
+        /// The index of the entry that started the run.
         begin: u64,
-        /// Why it failed; empty: it did not.
+        /// The error; empty if the run did not fail.
         why: String,
     },
-    /// From here on the list of a cycle counts: sessions that open later name it, and what it lets go is deleted.
+    /// Makes a run's pack list take effect: later sessions name it, and the packs that it marks as gone are deleted.
     CountList {
-        /// The vault.
         vault: VaultId,
-        /// The cycle.
+        /// The index of the entry that started the run.
         begin: u64,
     },
-    /// Says whether cycles free space in a vault, and what they spare.
+    /// Configures a vault's garbage collection.
     SetSweeping {
-        /// The vault.
         vault: VaultId,
-        /// Nothing is struck or deleted; none: as before.
+        /// While paused, nothing is condemned or deleted; `None`: unchanged.
         paused: Option<bool>,
-        /// Packs that are younger stay, milliseconds; none: as before.
+        /// Younger packs are kept, milliseconds; `None`: unchanged.
         min_age: Option<i64>,
     },
-    /// Gives points up at once, because somebody wants their data to be deleted soon.
+    /// Gives points up without an undelete period, because a user wants their data purged soon.
     ForgetPoints {
-        /// The vault.
         vault: VaultId,
-        /// The points.
         points: Vec<PointId>,
     },
-    /// The manifests of points that were given up are deleted.
+    /// Reports that the manifests of given-up points are deleted.
     DropGivenUp {
-        /// The vault.
         vault: VaultId,
-        /// The points.
         points: Vec<PointId>,
     },
-    /// A vault lacks points that the log has. A former holder has given them up, or their own worker has deleted them because the log refused them.
+    /// Drops points that the vault lacks. A former claim holder gave them up, or their worker deleted them because the log refused them.
     LosePoints {
-        /// The vault.
         vault: VaultId,
-        /// The points.
         points: Vec<PointId>,
     },
-    /// Adds a store to a vault. The answer is its number.
+    /// Adds a store to a vault, and replies with its number.
     AddStore {
-        /// The vault.
         vault: VaultId,
-        /// The store.
         spec: StoreSpec,
     },
-    /// Changes a store of a vault.
     SetStore {
-        /// The vault.
         vault: VaultId,
-        /// The store.
         store: u16,
-        /// How.
         change: StoreChange,
     },
-    /// Takes a store out of a vault. Answers with how many points it gave up while there are more: then it is to be asked again.
+    /// Removes a store from a vault. While more points remain to be given up, replies with the number given up, and must be repeated.
     RemoveStore {
-        /// The vault.
         vault: VaultId,
-        /// The store.
         store: u16,
-        /// Its objects are deleted.
+        /// Also delete the store's objects.
         deletes: bool,
-        /// Points that are whole only there are given up.
+        /// Give up the points that are complete only in this store.
         is_lost: bool,
     },
-    /// Exchanges the roles of stores.
+    /// Swaps the roles of stores (failover).
     TurnStores {
-        /// The vault.
         vault: VaultId,
-        /// Those to which backups write from then on, the main one first.
+        /// The stores to which backups will write, the main one first.
         to: Vec<u16>,
-        /// This happens when they are level, and backups wait until then.
+        /// Swap only once these stores have caught up. Backups wait until then.
         waits: bool,
     },
-    /// A store may lack something that the log believes to be there.
+    /// Marks a store for resync, because it may lack something that the log believes to be there.
     DoubtStore {
-        /// The vault.
         vault: VaultId,
-        /// The store.
         store: u16,
-        /// What was found.
         why: String,
-        /// Where it is damaged.
         damage: Damage,
     },
-    /// A copy job that runs says how far it is.
+    /// Records the progress of a running copy job.
     NoteCopied {
-        /// The job.
         job: JobId,
-        /// The lease.
         epoch: Epoch,
-        /// How far.
         copied: Copied,
     },
-    /// Says in how many stores of a vault a point has to be whole to count.
+    /// Sets the write quorum: the number of stores in which a point must be complete to commit.
     SetLeast {
-        /// The vault.
         vault: VaultId,
-        /// So many.
         least: u16,
     },
-    /// A store has no manifests any more of points that were given up.
+    /// Reports that one store has deleted the manifests of given-up points.
     NoteDeleted {
-        /// The vault.
         vault: VaultId,
-        /// The store.
         store: u16,
-        /// The points.
         points: Vec<PointId>,
     },
-    /// Somebody signs in with a browser.
+    /// Signs a browser in to the console.
     StartVisit(VisitSpec),
-    /// Somebody signs out.
+    /// Signs a browser out.
     EndVisit {
-        /// The browser's number.
         visit: TokenId,
     },
-    /// Says where items were backed up last whose jobs are forgotten soon.
+    /// Records where items were last backed up, before their jobs leave the job history.
     NoteHosts {
-        /// The items, and the names of the workers.
         hosts: Vec<(ItemId, String)>,
     },
-    /// A copy job leaves points out of its store, because some of their data are whole nowhere.
+    /// Records that a copy job leaves points out of its store, because no store has an intact copy of some of their data.
     LeaveOut {
-        /// The job.
         job: JobId,
-        /// Its attempt.
         epoch: Epoch,
-        /// The points.
         points: Vec<PointId>,
     },
-    /// A worker has found something out about a store.
+    /// Records a worker's report about a store's condition.
     NoteStore {
-        /// The vault.
         vault: VaultId,
-        /// The store.
         store: u16,
-        /// What it found.
         finding: StoreFinding,
     },
-    /// A person says that the cluster key has a copy apart from the coordinators.
+    /// A user confirms that the cluster key has a copy outside the coordinators.
     ConfirmKeyCopy,
 }
 
@@ -541,13 +430,13 @@ impl Command {
         }
     }
 
-    /// The number of its kind: the variant's place, with which its encoding begins.
+    /// The variant's position, which is also the start of its encoding.
     pub fn kind(&self) -> u8 {
         CommandKind::from(self) as u8
     }
 
-    /// The form of entries that knows this command: a member whose program knows only forms before it would stop at it. What a form has never changes; the
-    /// first change after a version that people run begins the next one.
+    /// The oldest log version that supports this command; a member with an older program would stop at it.
+    /// A released log version never changes: the first change after a release starts the next one.
     pub fn form(&self) -> u16 {
         // The first command of each log version.
         const FIRSTS: [(CommandKind, u16); 10] = [
@@ -581,21 +470,20 @@ impl Command {
     }
 }
 
-/// Whether a schedule has the `+` of a cron line, which programs before the fourth form cannot read: they would leave its backups out.
+/// Whether a cron schedule contains `+`. Programs before log version 4 cannot parse it, and would skip its backups.
 fn joins_days(schedule: &str) -> bool {
     schedule.starts_with("cron ") && schedule.contains('+')
 }
 
-/// How a cluster begins.
+/// The parameters for bootstrapping a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Founding {
-    /// Drawn; in every certificate.
+    /// The random cluster id, which is in every certificate.
     pub cluster: [u8; 16],
-    /// For people.
     pub name: String,
-    /// The authority's certificate, DER.
+    /// The CA certificate, DER.
     pub ca_certificate: Vec<u8>,
-    /// The authority's key, wrapped by the cluster key.
+    /// The CA key, wrapped by the cluster key.
     pub ca_key: Vec<u8>,
     /// The first coordinator.
     pub member: MemberSpec,
@@ -606,89 +494,77 @@ pub struct Founding {
 /// A coordinator.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MemberSpec {
-    /// Its number; 0: the index of the entry.
+    /// 0: use the entry's index as the id.
     pub member: MemberId,
-    /// For people.
     pub name: String,
     /// `host:port` where other coordinators and workers reach it.
     pub address: String,
-    /// The join token that it showed, used up by this.
+    /// The join token that the coordinator presented. Joining consumes one use.
     pub token: Option<TokenId>,
 }
 
 impl MemberSpec {
-    /// Its number, where the entry `index` makes it.
+    /// The member's id if the entry at `index` adds it.
     pub(super) fn number(&self, index: u64) -> MemberId {
         Some(self.member).filter(|id| id.0 != 0).unwrap_or(MemberId(index))
     }
 }
 
-/// How a vault comes to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultOrigin {
-    /// It is made.
     Make,
-    /// It is there, and is claimed for this cluster.
+    /// The vault exists, and is claimed for this cluster.
     TakeOver,
 }
 
-/// A vault.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct VaultSpec {
-    /// Drawn by who proposes, or the id of the one that is taken over.
+    /// Random for a new vault, or the id of the one that is taken over.
     pub vault: VaultId,
     /// Checked: 2–50 characters.
     pub name: String,
-    /// Where it is: one object_store URL without secrets.
+    /// One object_store URL without secrets.
     pub url: String,
     /// The store's region label; may be empty.
     pub region: String,
-    /// How disks are cut, by the profile's name.
+    /// The name of the chunking profile.
     pub profile: String,
-    /// Whether it is made or taken over.
     pub origin: VaultOrigin,
-    /// The platform's key of it, wrapped by the cluster key. Empty for a vault of a home that no key file opens: commands lend its key.
+    /// The platform's key for the vault, wrapped by the cluster key. Empty for a home's vault that no key file opens: commands supply the key.
     pub key: Vec<u8>,
 }
 
-/// What a policy says. The texts were checked by who proposed them, and are read again by who schedules.
+/// A policy's settings. The proposer has validated the texts, and the scheduler parses them again.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PolicySpec {
-    /// Its name.
     pub name: String,
-    /// When backups are due: `daily 02:00`, …; empty: never by themselves.
+    /// When backups are due: `daily 02:00`, …; empty: manual backups only.
     pub schedule: String,
     /// The IANA time zone of the schedule, the windows and the retention.
     pub zone: String,
     /// When backups may run: `mon-fri 20:00-06:00`, …; none: always.
     pub windows: Vec<String>,
-    /// Spread of the starts, milliseconds.
+    /// The spread of start times, milliseconds.
     pub jitter: i64,
     /// What is kept: `last 3, daily 7, …`; empty: everything.
     pub retention: String,
-    /// Greater goes first. 0 is normal.
+    /// Higher runs first. 0 is normal.
     pub priority: i32,
-    /// How late a backup may be before it counts as late, milliseconds.
+    /// How long a backup may be overdue before it counts as late, milliseconds.
     pub late_after: i64,
 }
 
 /// A point that was in a vault before the cluster knew it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AdoptedPoint {
-    /// The point.
     pub point: PointId,
-    /// Its item.
     pub item: ItemId,
-    /// The item's name.
     pub item_name: String,
-    /// When it was made.
     pub time: Time,
-    /// Until when it is to be kept.
     pub keep_until: Option<Time>,
     /// BLAKE3 of its manifest.
     pub manifest: [u8; 32],
-    /// How consistent.
     pub consistency: Consistency,
-    /// When it was hidden, if it was.
+    /// When the point was soft-deleted, if it was.
     pub hidden: Option<Time>,
 }

@@ -1,6 +1,6 @@
-//! What workers have found out about the stores of a vault, beyond the points that these hold.
+//! Store conditions that workers report: claim faults, bucket lifecycle settings, suspected losses and evictions.
 //!
-//! Only entries of [`CONDITIONS_FORM`] make a row. Older entries change a row that exists, so members of both versions agree as long as there is none.
+//! Only entries of [`CONDITIONS_FORM`] create a row. Older entries only change existing rows, so members of both versions agree until then.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::reply::{Refusal, Reply};
 use super::stores::FIRST_STORE;
 use super::texts::shortened;
 
-/// The form of entries that knows conditions of stores.
+/// The log version that introduced store conditions.
 pub const CONDITIONS_FORM: u16 = 12;
 /// Longest text that is kept, bytes.
 const TEXT_MAX: usize = 512;
@@ -24,9 +24,9 @@ const TEXT_MAX: usize = 512;
 pub enum Fault {
     /// It has a higher claim.
     TakenOver,
-    /// It answers, and our claim is gone.
+    /// The store responds, but our claim is gone.
     Lost,
-    /// It does not answer.
+    /// The store is unreachable.
     Away,
 }
 
@@ -45,51 +45,48 @@ impl Fault {
 /// What a worker reports of a store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum StoreFinding {
-    /// What its claims show, and why. None: ours ranks first.
+    /// The result of a claim check, with its reason. `None`: our claim ranks first.
     Access(Option<(Fault, String)>),
-    /// What the bucket does by itself.
     Lifecycle(Lifecycle),
-    /// A job met a loss, in this point if it read one. A verify has to find out what is harmed.
+    /// A job hit a data loss, in this point if it read one. A verify has to find the extent.
     Suspicion(String, Option<PointId>),
     /// Nobody can read these packs.
     Unreadable(Damage),
-    /// A cycle is about to delete these packs without a list.
+    /// Garbage collection is about to delete these packs without a pack list.
     Evicting(Damage),
-    /// That has freed so many bytes.
+    /// The eviction freed this many bytes.
     Evicted(u64),
 }
 
-/// What a bucket does with objects by itself.
+/// A bucket's versioning and lifecycle rules.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Lifecycle {
     /// A deletion leaves the old version, and frees no space.
     pub has_versions: bool,
-    /// When a rule deletes an object, in the store's words; empty: there is no such rule.
+    /// The expiry rule as the store describes it; empty if there is none.
     pub expiry: String,
 }
 
-/// A loss that no verify has looked into yet.
+/// A suspected data loss that no verify has checked yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspicion {
-    /// The entry that noted it.
+    /// The log index that recorded it.
     pub at: u64,
     pub since: Time,
     pub why: String,
     pub point: Option<PointId>,
 }
 
-/// What is known of one store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Condition {
-    /// Since when, and why.
     pub fault: Option<(Fault, Time, String)>,
     pub lifecycle: Lifecycle,
-    /// The oldest first, each of another point.
+    /// Oldest first, at most one per point.
     pub suspicions: Vec<Suspicion>,
 }
 
 impl Condition {
-    /// Whether a suspicion of this point, or of none, would add nothing.
+    /// Whether another suspicion for `point` would add nothing.
     pub fn suspects(&self, point: Option<PointId>) -> bool {
         // After so many corrupt points the verdict is "damaged" in any case.
         const SUSPICIONS_MAX: usize = 32;
@@ -97,17 +94,17 @@ impl Condition {
     }
 }
 
-/// The row of a vault.
+/// The conditions of a vault's stores.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Conditions {
     stores: BTreeMap<u16, Condition>,
-    /// The part of the vault's known damage that is none: evicted packs, which no list hides yet.
+    /// Evicted packs that no pack list hides yet. They are recorded as damage, but are not real damage.
     evicted: Damage,
-    /// The entry that fenced packs last. 0: none has.
+    /// The entry that last fenced packs for eviction; 0: none.
     evicted_at: u64,
-    /// What cycles have put when they moved data, bytes.
+    /// The bytes that garbage collection uploaded when it moved data.
     bytes_moved: u64,
-    /// While the vault has one store: every byte is read within this time, milliseconds. 0: nobody does that by itself.
+    /// For a vault with one store: every byte is verified within this interval, milliseconds. 0 disables that.
     read_every: i64,
 }
 
@@ -127,7 +124,7 @@ impl State {
         self.conditions.get(&id)?.stores.get(&number)
     }
 
-    /// URLs of the vault's stores whose lifecycle is so, also while their data are being deleted.
+    /// URLs of the vault's stores whose lifecycle matches `is_so`, including those whose data are being deleted.
     pub fn stores_with(&self, id: VaultId, is_so: impl Fn(&Lifecycle) -> bool) -> Vec<String> {
         let going = self.stores.get(&id).into_iter().flat_map(|row| &row.stores);
         let going = going
@@ -138,14 +135,13 @@ impl State {
         chosen.map(|(_, url)| url.to_owned()).collect()
     }
 
-    /// The time within which every byte of a vault's only store is read, milliseconds. 0: nobody does that by itself.
+    /// The interval within which every byte of a vault's only store is verified, milliseconds. 0: disabled.
     pub fn read_alone_every(&self, id: VaultId) -> i64 {
         self.conditions.get(&id).map_or(0, |row| row.read_every)
     }
 
-    /// ◆ A higher claim in any of several stores fences the cluster. Its holder never learns of later points, and its cycles would let their data go.
-    ///
-    /// Each job reads the claims of a vault's only store by itself.
+    /// ◆ A higher claim in any of several stores fences the cluster. Its holder never sees later points, and would garbage-collect their data.
+    /// With a single store, each job reads the claims itself.
     pub fn check_not_fenced(&self, id: VaultId) -> Result<(), Refusal> {
         let stores = self.stores_of(id);
         for (number, url) in stores.iter().filter(|_| stores.len() > 1) {
@@ -166,7 +162,7 @@ impl State {
         let mut row = self.conditions.get(&id).cloned().unwrap_or_default();
         let known = row.stores.entry(number).or_default();
         match finding {
-            // ◆ A store that falls silent still has the higher claim.
+            // ◆ A store that becomes unreachable still has the higher claim.
             StoreFinding::Access(Some(_)) if matches!(known.fault, Some((Fault::TakenOver, ..))) => {}
             StoreFinding::Access(fault) => {
                 known.fault = fault
@@ -188,7 +184,7 @@ impl State {
             }),
             StoreFinding::Unreadable(packs) => self.lose(id, packs),
             StoreFinding::Evicting(packs) => {
-                // ◆ The same holds it up as a list.
+                // ◆ Whatever blocks a pack list also blocks an eviction.
                 self.check_no_doubt(id)?;
                 if self
                     .sweeps
@@ -217,12 +213,12 @@ impl State {
         self.conditions.insert(id, row);
     }
 
-    /// A job has found our claim in a store. None: in all stores, because the vault has a new claim.
+    /// Clears a store's fault after a job found our claim there. `None` means all stores, as when the vault has a new claim.
     pub(super) fn clear_fault(&mut self, id: VaultId, store: Option<u16>) {
         self.change_conditions(id, store, |known| known.fault = None);
     }
 
-    /// A verify has ended that ran under `session`. `covers` says whether it has looked at a suspected point.
+    /// Clears the suspicions that the verify under `session` has settled. `covers` says whether it checked a suspected point.
     pub(super) fn clear_suspicion(
         &mut self,
         (id, store): (VaultId, Option<u16>),
@@ -255,7 +251,7 @@ impl State {
         self.conditions.get(&id).is_some_and(|row| session.0 < row.evicted_at)
     }
 
-    /// An eviction deletes the recipes of forgotten points. Then no cycle finds their chunks in packs that stay, and the audit trail has to say so.
+    /// Adds a caveat to the audit text of purge requests. An eviction deletes their recipes, so no run can find their chunks in surviving packs.
     fn note_rests(&mut self, id: VaultId) {
         const RESTS: &str = "the store was full, so chunks may stay in packs of other points: ";
         let rows = self
@@ -267,7 +263,7 @@ impl State {
         }
     }
 
-    /// A list counts that was made after an eviction. It hides the evicted packs from all later backups.
+    /// Forgets evicted packs once a later pack list takes effect. That list hides them from all later backups.
     pub(super) fn forget_evicted(&mut self, id: VaultId) {
         let mut evicted = Damage::default();
         self.conditions
@@ -275,7 +271,7 @@ impl State {
         self.forget_damage(id, &evicted);
     }
 
-    /// A cycle has deleted by the newest list. What it moved first is no gain.
+    /// Counts the bytes that the newest pack list moved, after its deletions. They reduce the net space reclaimed.
     pub(super) fn note_moved(&mut self, id: VaultId) {
         let list = self.sweeps.get(&id).and_then(|row| row.list.as_ref());
         let moved = list.map_or(0, |list| list.said.moved);
@@ -283,7 +279,7 @@ impl State {
             .change(&id, |row| row.bytes_moved = row.bytes_moved.saturating_add(moved));
     }
 
-    /// By how much cycles have made a vault smaller, bytes.
+    /// The net bytes that garbage collection has reclaimed in a vault.
     pub fn bytes_gained(&self, id: VaultId) -> u64 {
         let freed = self.sweeps.get(&id).map_or(0, |row| row.bytes_freed);
         freed.saturating_sub(self.conditions.get(&id).map_or(0, |row| row.bytes_moved))

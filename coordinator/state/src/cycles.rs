@@ -1,13 +1,13 @@
-//! Cycles that free the space of what no point needs: which one runs in a vault, how far it is, and which list of packs counts.
+//! Garbage collection runs (`Cycle` in the code): which one is active in a vault, its progress, and which pack list is in effect.
 //!
-//! The leader says when a cycle begins and how many jobs share it. Workers report each part. The log checks, and remembers:
+//! The leader decides when a run starts and how many jobs share it. Workers report each part. The log validates and records the steps:
 //!
 //! ```text
 //! BeginSweep ─► names ─► marks ─► moves ─► list ─► CountList ─► delete ─► the cycle is over
 //!               └────── or one job: alone ─────┘
 //! ```
-//! A list counts by an entry of its own. ◆ Sessions that open later name that list, so no older index answers them. Sessions with lower numbers than that
-//! entry opened before the strike, so its packs wait for them.
+//! A pack list takes effect through a separate entry. ◆ Sessions that open later name that list, so no older index answers them.
+//! Sessions with lower numbers than that entry opened before its packs were condemned, so the deletion waits for them.
 
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{JobId, PointId, SessionId, VaultId};
@@ -26,21 +26,21 @@ use super::texts::check_batch;
 use super::{GIVEN_UP_MAX, State};
 use crate::work::SweepJob;
 
-/// Strikes of which there are still packs.
+/// The most batches of condemned packs that may await deletion.
 const STRIKES_MAX: usize = 1024;
-/// Requests to delete the data of removed points soon, of which there are still data.
+/// The most purge requests whose data are not deleted yet.
 pub(super) const FORGOTTEN_MAX: usize = 10_000;
-/// The longest time for which young packs can be spared, milliseconds.
+/// The upper bound of `min_age`, milliseconds.
 const MIN_AGE_MAX: i64 = 10 * 366 * 24 * 3600 * 1000;
 
 impl State {
-    /// Whether a cycle has begun in a vault of this cluster: then workers that know no lists of packs get nothing to do.
+    /// Whether garbage collection has ever started in this cluster. If so, workers that do not support pack lists get no jobs.
     pub fn knows_lists(&self) -> bool {
         let has_begun = |row: &Sweep| row.newest_cycle() > 0 || row.list.is_some();
         self.sweeps.values().any(has_begun)
     }
 
-    /// The number that sessions of a vault carry: that of its list. 0: every pack is good.
+    /// The number of the vault's pack list, which its sessions carry. 0: there is no list, so every pack is good.
     pub(super) fn list_number(&self, id: VaultId) -> u64 {
         let list = self.sweeps.get(&id).and_then(|row| row.list.as_ref());
         list.map_or(0, |list| list.number)
@@ -58,7 +58,7 @@ impl State {
         cycle.ok_or_else(|| Refusal::fenced(format!("cycle {begin} is over")))
     }
 
-    /// Open sessions of a vault that put packs, with their jobs, the oldest first. A pack that was struck later waits for them.
+    /// A vault's open sessions that upload packs, with their jobs, oldest first. A pack that was condemned later is kept until they end.
     pub fn writing_in(&self, id: VaultId) -> impl Iterator<Item = (SessionId, JobId)> + '_ {
         let sessions = self.sessions.iter().filter(move |(_, session)| session.vault == id);
         let writing = sessions.filter(move |(_, session)| {
@@ -91,7 +91,7 @@ impl State {
             return Err(Refusal::held("the marks of the cycle before do not count any more"));
         }
         if spec.kind == SweepKind::Daily {
-            // The leader took the clock for right when it decided which strikes are old enough.
+            // The leader trusted the clock when it decided which condemned packs are old enough.
             self.check_expiry()?;
         }
         self.enter_cycle(index, id, spec);
@@ -119,7 +119,7 @@ impl State {
         });
     }
 
-    /// Ends a cycle without a list. One whose marks missed something begins anew at once, unless it has failed.
+    /// Ends a run without a pack list. A run whose marks missed something restarts at once, unless it has failed.
     pub(super) fn end_sweep(&mut self, index: u64, id: VaultId, begin: u64, why: &str) -> Result<Reply, Refusal> {
         let cycle = self.running_cycle(id, begin)?;
         if cycle.has_counted {
@@ -139,9 +139,9 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// How the cycle goes that follows at once on one that has deleted; none: the next one begins by itself some day.
+    /// The run to start right after one has deleted; `None` waits for the next scheduled run.
     ///
-    /// Whoever asked for a cycle wants that what it struck goes, too. One in a full store moved nothing, and there is room for that now.
+    /// A user who requested a run expects its condemned packs to be deleted, too. A run in a full store moved nothing, and now has space to.
     fn next_cycle(&self, id: VaultId) -> Option<SweepSpec> {
         let row = self.sweeps.get(&id).filter(|row| !row.is_paused)?;
         let (spec, list) = (row.cycle.as_ref()?.spec, row.list.as_ref()?);
@@ -164,7 +164,7 @@ impl State {
         }
     }
 
-    /// Jobs of cycles in a vault that wait or run.
+    /// A vault's queued or running garbage collection jobs.
     pub(super) fn open_parts(&self, id: VaultId) -> Vec<JobId> {
         let parts = (id, SweepPart::Alone)..=(id, SweepPart::Delete);
         self.views.parts_of.range(parts).map(|(_, job)| *job).collect()
@@ -172,7 +172,7 @@ impl State {
 
     fn cancel_parts(&mut self, id: VaultId) {
         for job in self.open_parts(id) {
-            // What waits or runs can always be cancelled.
+            // Cancelling a queued or running job cannot fail.
             let _ = self.cancel(job);
         }
     }
@@ -182,7 +182,7 @@ impl State {
         if !self.sweeps.get(&id).is_some_and(|row| row.due().contains(&part)) {
             return Err(Refusal::held(format!("{} of cycle {begin} is not due", part.word())));
         }
-        // ◆ A store deletes only when it has all that came before the list.
+        // ◆ A store deletes only when it has everything that was committed before the pack list.
         if part == SweepPart::Delete && self.main_lacks(id) {
             let why = "the main store of the vault does not have everything yet";
             return Err(Refusal::held(why));
@@ -193,7 +193,7 @@ impl State {
         }
     }
 
-    /// Takes what a worker says at the end of a part.
+    /// Applies a worker's result for one part of a run.
     pub(super) fn take_part(
         &mut self,
         index: u64,
@@ -236,7 +236,7 @@ impl State {
                         cycle.listed = Some(list).filter(|_| !is_void);
                     }
                 });
-                // Indexes read it now, so that they have it when it counts.
+                // Indexes load the list now, so that they have it when it takes effect.
                 self.clock.vaults = index;
             }
             (SweepPart::Names | SweepPart::Mark { .. } | SweepPart::Move { .. }, None, None) => {
@@ -246,10 +246,10 @@ impl State {
                     }
                 });
             }
-            // It has found points that the log did not know, and begins anew.
+            // The job found points that the log did not know, so the run restarts.
             (SweepPart::Alone, None, None) if is_void => {}
             (SweepPart::Delete, None, Some(freed)) if self.is_of_former_main(id, session) => {
-                // The present main store still has it all.
+                // The job deleted in the former main store. The current one still has these packs.
                 self.change_sweep(id, |row| row.bytes_freed = row.bytes_freed.saturating_add(freed.bytes));
             }
             (SweepPart::Delete, None, Some(freed)) => {
@@ -270,7 +270,7 @@ impl State {
         Ok(())
     }
 
-    /// The audit trail says that data are gone whose deletion somebody asked for before the marks were made.
+    /// Audits the completion of purge requests that were made before the marks.
     fn note_forgotten_gone(&mut self, id: VaultId, marked: u64) {
         let list = self.sweeps.get(&id).and_then(|row| row.list.as_ref());
         let left = list.map_or(0, |list| list.said.forgotten);
@@ -281,7 +281,7 @@ impl State {
         }
     }
 
-    /// The data of points that were forgotten before an entry are gone.
+    /// Completes and audits the purge requests before entry `end`, whose data are gone.
     pub(super) fn drop_forgotten(&mut self, id: VaultId, end: u64) {
         let gone = self.forgotten.range(..end).filter(|(_, row)| row.vault == id);
         let gone: Vec<u64> = gone.map(|(entry, _)| *entry).collect();
@@ -358,7 +358,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Gives points up at once, because somebody wants their data to be deleted soon.
+    /// Gives points up without an undelete period, because a user wants their data purged soon.
     pub(super) fn forget_points(
         &mut self,
         index: u64,
@@ -417,11 +417,11 @@ impl State {
         self.drop_item_if_empty(item);
     }
 
-    /// Forgets points that were given up. ◆ Their manifests are deleted, so nobody finds them again.
+    /// Forgets given-up points. ◆ Their manifests are deleted, so they cannot be rediscovered.
     pub(super) fn drop_given_up(&mut self, id: VaultId, points: &[PointId]) -> Result<Reply, Refusal> {
         check_batch("points", points)?;
         if let Some(main) = self.stores.get(&id).map(|row| row.main) {
-            // Whoever says so knows one store.
+            // The sender knows only one store: the main one.
             return self.note_deleted(id, main, points);
         }
         let dropped = points.iter().filter(|point| self.forget_given_up(id, **point));
@@ -438,7 +438,7 @@ impl State {
         is_there
     }
 
-    /// ◆ Something was found since Begin that the marks did not see: points of which the log did not know, or damage.
+    /// ◆ Invalidates the active run, because its marks missed something found since its start: unknown points, or damage.
     pub(super) fn void_cycle(&mut self, id: VaultId) {
         let cycle = self.sweeps.get(&id).and_then(|row| row.cycle.as_ref());
         if cycle.is_some_and(|cycle| !cycle.has_counted && !cycle.is_void) {
@@ -451,7 +451,7 @@ impl State {
         }
     }
 
-    /// ◆ A point came, or damage was found: marks that were made before serve no later cycle.
+    /// ◆ A point was added, or damage was found, so no later run may reuse the existing marks.
     pub(super) fn marks_fall_behind(&mut self, id: VaultId) {
         let Some(row) = self.sweeps.get(&id) else {
             return;
@@ -467,7 +467,7 @@ impl State {
         }
     }
 
-    /// Notes why a part is not done.
+    /// Records why a part failed or was cancelled.
     pub(super) fn note_part_failed(&mut self, job: JobId) {
         let Some(row) = self.jobs.get(&job) else {
             return;
@@ -500,15 +500,15 @@ impl State {
         });
     }
 
-    /// A vault has a new claim. ◆ Whoever had it before may have begun to delete by the list that the newest catalogue names. So this list counts here,
-    /// and the deletion is repeated.
+    /// Resets garbage collection after a vault gets a new claim. ◆ The previous holder may have started to delete by the pack list
+    /// in the newest catalogue. So that list takes effect here, and the deletion is repeated.
     pub(super) fn sweep_under_claim(&mut self, id: VaultId, list: Option<ListName>) {
         if list.is_none() && !self.sweeps.contains(&id) {
             return;
         }
         self.cancel_parts(id);
         let (index, now) = (self.clock.applied, self.clock.now);
-        // Entries of another log say nothing here.
+        // These requests are keyed by indexes of another log, which mean nothing here.
         self.forgotten.retain(|_, row| row.vault != id);
         self.change_sweep(id, |row| {
             row.end(now, "", false);
@@ -537,7 +537,7 @@ impl State {
         });
     }
 
-    /// Nothing is known of lists of a lost cluster before its vaults are claimed again. What people said stays.
+    /// Drops a lost cluster's pack lists, which are unknown until its vaults are claimed again. User settings stay.
     pub(super) fn drop_sweeps_of_lost(&mut self) {
         let vaults = &self.vaults;
         self.sweeps.retain(|id, _| vaults.contains(id));
@@ -553,7 +553,7 @@ impl State {
         self.forgotten.clear();
     }
 
-    /// The cycle of a vault ends with the vault.
+    /// Ends a vault's active run, if it has one.
     pub(super) fn drop_cycle(&mut self, id: VaultId) {
         let now = self.clock.now;
         if self.sweeps.get(&id).is_some_and(|row| row.cycle.is_some()) {

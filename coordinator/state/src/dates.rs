@@ -1,11 +1,11 @@
 //! Finds points whose dates may be wrong because the log's clock was, and corrects them.
 //!
-//! A point has the date that its worker reports, limited to the time of its attempt by the log's clock ([`super::leases`]). That clock stood still
-//! after a step that nobody had checked. It was also wrong after a home's command whose clock was ahead. Points from such times have a wrong date
+//! A point has the date that its worker reports, clamped to the time of its attempt by the log's clock ([`super::leases`]). That clock stood still
+//! after an unconfirmed step. It was also wrong after a home's command whose clock was ahead. Points from such times have a wrong date
 //! here and the right one in their manifests. A worker reads those manifests when it writes the vault's next catalogue, and reports them.
 //!
-//! The audit trail says when the clock was in doubt, and up to which time the points of a vault were compared since. So
-//! each point is read about once, and a vault whose cluster never had such a step is not read.
+//! The audit trail shows when the clock was untrusted, and when a vault's dates were last compared. So each manifest is read
+//! about once, and none is read if the cluster never had such a step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,18 +22,18 @@ use super::rows::{JobState, VaultState};
 use super::texts::check_batch;
 use crate::work::BackupJob;
 
-/// What is noted once the points of a vault were compared.
+/// The audit action that records a comparison of a vault's dates.
 const COMPARED: &str = "compare dates";
-/// A point may be so much older than its manifest says, milliseconds: clocks of workers are not the log's.
+/// How much older a point's date may be than its manifest's, in milliseconds, because workers have their own clocks.
 const FAR_MS: i64 = 3600 * 1000;
 
 impl State {
-    /// What is noted when all manifests were read that [`Self::undated`] asked for.
+    /// The note to propose after reading all manifests that [`Self::undated`] asked for.
     pub fn dates_compared(vault: VaultId) -> Command {
         Command::note(COMPARED, format!("vault {vault}"))
     }
 
-    /// The time in which the clock was doubted since the points of a vault were compared (it may last until now), and whether the clock went back since.
+    /// The periods of untrusted clock since a vault's dates were last compared (the last may be open), and whether the clock went back since.
     fn doubted_since_compared(&self, vault: VaultId) -> (Vec<(Time, Time)>, bool) {
         let compared = format!("{COMPARED}: vault {vault}");
         let (mut spans, mut since, mut went_back) = (Vec::new(), None, false);
@@ -56,9 +56,8 @@ impl State {
 
     /// The points of a vault whose dates have to be compared with their manifests, the oldest first.
     ///
-    /// Points later than now were made before the log's clock went back. They are compared once at that time, and again when the clock is believed.
-    ///
-    /// Cost: a look at the whole audit trail, and at every item of the vault.
+    /// Points dated after now were made before the log's clock went back. They are compared then, and again when the clock is trusted.
+    /// Scans the whole audit trail and every item of the vault.
     pub fn undated(&self, vault: VaultId) -> Vec<PointId> {
         let now = self.now();
         let (spans, went_back) = self.doubted_since_compared(vault);
@@ -99,10 +98,8 @@ impl State {
         undated.any(|id| self.points().get(&id).is_some_and(|point| point.time < time))
     }
 
-    /// Points of an item in the order in which they came to count, as far as jobs are remembered. A job of several machines does not say which points it made,
-    /// so the points do.
-    ///
-    /// Cost: a look at every job. Asked only where the log's clock went back.
+    /// An item's points in commit order, as far as the job history reaches. A group job does not name its points, so their notes give the lease.
+    /// Scans every job, and is called only after the log's clock went back.
     pub(super) fn made_of(&self, item: ItemId) -> Vec<PointId> {
         let made = self.jobs.values().filter_map(|job| match (&job.spec.work, job.state) {
             (Work::Backup(BackupJob { item: of, .. }), JobState::Done { point }) if *of == item => {
@@ -119,10 +116,10 @@ impl State {
         made.into_iter().map(|(_, point)| point).collect()
     }
 
-    /// The new dates of a vault's points. `found` has what the manifests say. Points that keep their date are left out.
+    /// The corrected dates of a vault's points. `found` has the manifests' dates. Points that keep their date are omitted.
     ///
-    /// ◆ An item's points keep their order, so that a worker whose clock is ahead does not make its point the newest. If a manifest is later than
-    /// now, it is wrong itself, or the present clock is. So its point gets another date only when the clock is believed: just before the next point.
+    /// ◆ An item's points keep their order, so that a worker whose clock is ahead does not make its point the newest. If a manifest is dated after
+    /// now, either it or the current clock is wrong. So its point is redated only when the clock is trusted: to just before the next point.
     pub fn dates_of(&self, vault: VaultId, found: &[(PointId, Time)]) -> Vec<(PointId, Time)> {
         let now = self.now();
         let is_believed = !self.marks().clock_is_doubted();
@@ -147,7 +144,7 @@ impl State {
                         next = made;
                     }
                     None if at > now => ahead.extend(made.map(|_| id)),
-                    // If one date is in doubt and unreadable, that says nothing about others.
+                    // A suspect date whose manifest is unreadable must not constrain the other dates.
                     None if made.is_some() || !undated.contains(&id) => next = next.min(at),
                     None => {}
                 }
@@ -159,7 +156,7 @@ impl State {
         dates.into_iter().collect()
     }
 
-    /// Dates points that are later than now just before those that were made after them.
+    /// Moves each point that is dated after now to just before the point that was made next.
     fn date_before_next(&self, item: ItemId, ahead: &[PointId], dates: &mut BTreeMap<PointId, Time>) {
         let mut next = self.now();
         for id in self.made_of(item).into_iter().rev() {
@@ -172,7 +169,7 @@ impl State {
         }
     }
 
-    /// Gives points other dates; none is later than now.
+    /// Sets the dates of points, clamped to now.
     pub(super) fn date_points(&mut self, points: &[(PointId, Time)]) -> Result<Reply, Refusal> {
         check_batch("points", points)?;
         let now = self.clock.now;

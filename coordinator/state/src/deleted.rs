@@ -1,7 +1,7 @@
-//! Points that are given up in a vault with several stores, and which of these have no manifest of them any more.
+//! Tracks which stores of a replicated vault have deleted the manifests of given-up points.
 //!
-//! ◆ The log forgets such a point only when no store shows it. Without this, a store would show a point whose data it has deleted, and the next compare would bring
-//! the point back.
+//! ◆ The log forgets such a point only when no store has its manifest. Otherwise a store would expose a point whose data it has deleted,
+//! and the next resync would bring the point back.
 
 use tresor_vocabulary::ids::{PointId, VaultId};
 
@@ -16,7 +16,7 @@ impl State {
         gone.is_none_or(|gone| !gone.contains(&number))
     }
 
-    /// Manifests of points that were given up are gone in a store.
+    /// Records that a store has deleted the manifests of given-up points.
     pub(super) fn note_deleted(&mut self, id: VaultId, number: u16, points: &[PointId]) -> Result<Reply, Refusal> {
         check_batch("points", points)?;
         self.store(id, number)?;
@@ -44,14 +44,14 @@ impl State {
         }
     }
 
-    /// A store is out. Points that only it showed are forgotten.
+    /// After a store's removal, forgets the given-up points whose manifests only it had.
     pub(super) fn drop_deleted(&mut self, id: VaultId) {
         for point in self.deleted_in(id) {
             self.forget_if_deleted(id, point);
         }
     }
 
-    /// A store may have all manifests again that it had deleted.
+    /// Forgets a store's manifest deletions, because it may have those manifests again.
     pub(super) fn show_again(&mut self, id: VaultId, number: u16) {
         for point in self.deleted_in(id) {
             if !self.may_show(number, point) {
@@ -61,7 +61,7 @@ impl State {
         }
     }
 
-    /// The vault is being forgotten. That its points were given up stays known.
+    /// Drops the deletion records of a vault that is being removed. Its points stay marked as given up.
     pub(super) fn forget_deleted(&mut self, id: VaultId) {
         for point in self.deleted_in(id) {
             self.deleted.remove(&point);

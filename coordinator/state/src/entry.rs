@@ -6,9 +6,8 @@ use tresor_vocabulary::ids::{MemberId, TokenId, WorkerId};
 use super::command::Command;
 use super::error::EntryError;
 
-/// The newest form of entries; forms up to this one can be read. An entry is written in the oldest that knows its command ([`Command::form`]), so that
-/// members of the version before can read it. Before a leader writes a new form, the log has to say that every member knows it
-/// ([`Command::RaiseVersion`]).
+/// The newest readable log version. An entry is written in the oldest version that supports its command ([`Command::form`]), so that older
+/// members can read it. Before a leader writes a new version, the log must record that every member supports it ([`Command::RaiseVersion`]).
 pub const ENTRY_FORM: u16 = 12;
 
 /// The cluster's clock: milliseconds since 1970 in UTC, as the leader stamped them. Never goes back within a log.
@@ -16,18 +15,18 @@ pub const ENTRY_FORM: u16 = 12;
 pub struct Time(pub i64);
 
 impl Time {
-    /// Later by so many milliseconds; the end of time where that does not fit.
+    /// Adds milliseconds, saturating.
     #[must_use]
     pub fn plus(self, milliseconds: i64) -> Self {
         Self(self.0.saturating_add(milliseconds))
     }
 
-    /// Milliseconds from `earlier` to here; 0 if it is later.
+    /// Milliseconds since `earlier`; 0 if `earlier` is later.
     pub fn since(self, earlier: Self) -> i64 {
         self.0.saturating_sub(earlier.0).max(0)
     }
 
-    /// As a timestamp; the nearest there is.
+    /// Converts to a timestamp, clamped to its range.
     pub fn timestamp(self) -> jiff::Timestamp {
         let end = if self.0 < 0 {
             jiff::Timestamp::MIN
@@ -50,23 +49,20 @@ impl std::fmt::Display for Time {
     }
 }
 
-/// On whose behalf a command is.
+/// On whose behalf a command is issued.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Actor {
     /// The cluster itself: the scheduler, an expired lease.
     Cluster,
     /// A person or program with this token.
     Token(TokenId),
-    /// A worker.
     Worker(WorkerId),
-    /// A coordinator.
     Member(MemberId),
-    /// Whoever may use the socket in the home of an embedded node.
+    /// A user of a standalone home's local socket.
     Local {
-        /// The user's number on that machine.
         uid: u32,
     },
-    /// Whoever started the process that made the cluster.
+    /// The user who bootstrapped the cluster.
     Founder,
 }
 
@@ -83,30 +79,25 @@ impl std::fmt::Display for Actor {
     }
 }
 
-/// A key that a client draws for one change and sends again with it: the change is made once. Drawn at random, so that no two clients meet.
+/// A key that a client repeats with every retry of a change, so that the change is applied once. It is random, so clients do not collide.
 pub type IdempotencyKey = [u8; 16];
 
-/// One entry.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Entry {
     /// The leader's stamp. The state's clock is the greatest it has seen.
     pub now: Time,
-    /// Who asks.
     pub actor: Actor,
-    /// Under which key, for changes that a client may send twice.
+    /// Set for changes that a client may retry.
     pub key: Option<IdempotencyKey>,
-    /// For what.
     pub command: Command,
 }
 
 impl Entry {
-    /// As bytes of the log.
     pub fn encode(&self) -> Vec<u8> {
         let form = self.command.form().to_le_bytes().to_vec();
         postcard::to_extend(self, form).expect("entries are plain data and memory can be had")
     }
 
-    /// From bytes of the log.
     pub fn decode(bytes: &[u8]) -> Result<Self, EntryError> {
         let damaged = |why: &str| EntryError::Damaged(why.to_owned());
         let (form, rest) = bytes.split_first_chunk().ok_or_else(|| damaged("too short"))?;

@@ -1,9 +1,9 @@
 //! Errors that stop a member: unreadable bytes in its own log or rows.
 
-/// An entry of the log that this program cannot decode. The member stops: to skip it would make its state another than the others'.
+/// A log entry that this program cannot decode. The member stops, because skipping the entry would make its state diverge.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    /// Written by a later program.
+    /// Written by a newer version.
     #[error("entry has form {form}, and this program knows up to {known}: update tresor on this coordinator")]
     Form { form: u16, known: u16 },
     #[error("entry cannot be read: {0}")]
@@ -13,10 +13,10 @@ pub enum EntryError {
 /// Rows that this program cannot load.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
-    /// Written by a later program.
+    /// Written by a newer version.
     #[error("a row of table {table} has form {form}: update tresor on this coordinator")]
     Form { table: u8, form: u8 },
-    /// Of a table that this program does not have.
+    /// The row belongs to an unknown table.
     #[error("there is a table {0}: update tresor on this coordinator")]
     Table(u8),
     #[error("a row of table {table} cannot be read: {why}")]

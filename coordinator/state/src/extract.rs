@@ -6,32 +6,26 @@ use super::State;
 use super::limits::LimitSubject;
 use super::table::RowChange;
 
-/// Which row.
+/// Selects one row of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowOf {
     /// The marks: clock, versions, the head of the audit trail.
     Marks,
-    /// A vault's.
     Vault(VaultId),
-    /// What verifies have said of a vault.
+    /// A vault's verify results.
     Examined(VaultId),
-    /// A policy's.
     Policy(PolicyId),
-    /// An item's.
     Item(ItemId),
-    /// A point's.
     Point(PointId),
-    /// That of a point that is given up.
     GivenUp(PointId),
-    /// That of an item which is a machine.
+    /// An item's VM settings.
     Machine(ItemId),
-    /// What is noted of a point.
     Note(PointId),
-    /// How the machines of a policy are held together.
+    /// A policy's consistency group mode.
     Together(PolicyId),
-    /// How the space of a vault is freed.
+    /// A vault's garbage collection state.
     Sweep(VaultId),
-    /// Where else a vault lies.
+    /// A vault's replicas.
     Stores(VaultId),
 }
 
@@ -45,14 +39,14 @@ impl State {
             .collect()
     }
 
-    /// Rules that protect new machines in a vault, with the policies that they give them.
+    /// The stored rows of a vault's auto-protection rules, each with the policy that it assigns.
     pub fn stored_rules(&self, vault: VaultId) -> Vec<(PolicyId, RowChange)> {
         let rules = self.rules.iter().filter(|(_, rule)| rule.spec.vault == vault);
         let stored = rules.filter_map(|(name, rule)| Some((rule.spec.policy, self.rules.stored(24, name)?)));
         stored.collect()
     }
 
-    /// Rows of machines that a person has unprotected in a vault, as they are stored.
+    /// The stored rows of VMs that a user has unprotected in a vault.
     pub fn stored_declined(&self, vault: VaultId) -> Vec<RowChange> {
         let declined = self.declined.iter().filter(|(_, row)| row.vault == vault);
         declined
@@ -60,7 +54,7 @@ impl State {
             .collect()
     }
 
-    /// A row as it is stored; none if there is none. The numbers are those of the tables.
+    /// A row in its stored form, if it exists. The literals are table numbers.
     pub fn stored(&self, row: RowOf) -> Option<RowChange> {
         match row {
             RowOf::Marks => self.marks.stored(1, &()),

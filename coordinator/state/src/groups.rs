@@ -1,7 +1,7 @@
-//! Machines that are backed up as they were at one moment, and what is noted of points that machines have.
+//! Consistency groups, and the notes on points of VMs.
 //!
-//! A policy says whether its machines belong together. The leader then makes one job for those on one host, and all jobs of a group name the same moment
-//! (`lead::moments` has how they meet). A job of several machines may end with points of some of them: then it goes on with the others.
+//! A policy says whether its VMs form a group. The leader then creates one job per host, and all jobs of a group name the same `moment`
+//! (`leader::group_barrier` synchronizes them). If a group job makes points for only some of its VMs, it continues with the others.
 
 use std::collections::BTreeSet;
 
@@ -18,23 +18,21 @@ use super::texts::{cleaned, cleaned_lines};
 use super::{POINTS_MAX, State};
 use crate::work::{BackupJob, GroupBackupJob};
 
-/// Machines of one job: all of them are held while their backups begin.
+/// The most VMs per job. All of them are quiesced while their backups start.
 pub const TOGETHER_MAX: usize = 64;
 
-/// How the machines of a policy are held, so that their points are those of one moment.
+/// How a consistency group's VMs are quiesced, so that their points share one instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Together {
-    /// As each machine's item says, and standing still where that says nothing.
+    /// Freezes the VMs whose items ask for that, and pauses the others.
     Freeze,
-    /// All stand still.
+    /// Pauses all VMs.
     Suspend,
 }
 
 impl Together {
-    /// Both ways.
     pub const ALL: [Self; 2] = [Self::Freeze, Self::Suspend];
 
-    /// Its word in messages.
     pub fn word(self) -> &'static str {
         match self {
             Self::Freeze => "freeze",
@@ -42,65 +40,59 @@ impl Together {
         }
     }
 
-    /// How a machine is held that its item holds like this by itself.
+    /// How a VM is quiesced in the group, given its item's `own` setting.
     pub fn hold(self, own: Hold) -> Hold {
         match (self, own) {
             (Self::Freeze, Hold::Freeze) => Hold::Freeze,
-            // One that writes on would not show the moment of the others.
+            // A VM that kept writing would not share the group's instant.
             _ => Hold::Suspend,
         }
     }
 }
 
-/// What is noted of a point, where there is something to say.
+/// Optional details of a point.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Note {
-    /// Why it is not more consistent; empty: nothing is missing.
+    /// Why the point is not more consistent; empty if nothing is missing.
     pub less: Box<str>,
-    /// The moment that it shares with others; 0: none.
+    /// The group instant that the point shares with others; 0: none.
     pub moment: u64,
-    /// The lease under which a job of several machines made it. 0: the job had one machine, and says itself which point it made. The log sets this.
+    /// The lease of the group job that made the point, set by the log. 0 for a single-VM job, which names its point itself.
     pub lease: Epoch,
-    /// What else there is to say, a line each: which disks were read in full, and why; and which are not in the point.
+    /// Further remarks, one per line: which disks were read in full and why, and which are not in the point.
     pub more: Box<str>,
 }
 
-/// The point of a machine.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MachinePoint {
-    /// Its item.
     pub item: ItemId,
-    /// The point.
     pub point: CommittedPoint,
-    /// What is noted of it.
     pub note: Note,
     /// All disks were read in full.
     pub read_all: bool,
-    /// The record of changes had called something unchanged that was not.
+    /// The dirty bitmap had missed a change.
     pub lied: bool,
 }
 
-/// What became of the machines of a job.
+/// The per-VM results of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MachinesDone {
-    /// Those with a point: at least one.
+    /// At least one.
     pub made: Vec<MachinePoint>,
-    /// The others.
     pub failed: Vec<(ItemId, Failure)>,
-    /// When the job goes on with the others; none: they have failed for good.
+    /// When the job retries the failed VMs; `None`: they have failed permanently.
     pub retry_at: Option<Time>,
-    /// What all of it took.
     pub counts: Counts,
 }
 
 impl State {
-    /// The policy with whose machines an item is backed up at one moment; none: it is backed up by itself.
+    /// The policy whose consistency group an item belongs to, if any.
     pub fn group_of(&self, id: ItemId, item: &Item) -> Option<PolicyId> {
         let policy = item.spec.policy.filter(|policy| self.together.contains(policy))?;
         self.machines.contains(&id).then_some(policy)
     }
 
-    /// Makes a policy, or changes it as a whole, and says whether its machines belong together.
+    /// Creates or replaces a policy, and sets whether its VMs form a consistency group.
     pub(super) fn set_together(
         &mut self,
         index: u64,
@@ -120,7 +112,7 @@ impl State {
         Ok(reply)
     }
 
-    /// Checks the machines of a job that is to back up several.
+    /// Validates the items of a group backup job.
     pub(super) fn check_together(&self, items: &[ItemId], spec: &JobSpec) -> Result<(), Refusal> {
         let distinct: BTreeSet<_> = items.iter().collect();
         if items.is_empty() || items.len() > TOGETHER_MAX || distinct.len() != items.len() {
@@ -136,7 +128,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether the report of a job names each of its machines once, and points that may count. Nothing is changed.
+    /// Checks that a job's report names each of its VMs once, and that its points may commit. Changes nothing.
     pub(super) fn check_machines_done(
         &self,
         index: u64,
@@ -170,7 +162,7 @@ impl State {
         Ok(())
     }
 
-    /// Shows the points of machines, after they were checked.
+    /// Commits the validated points of VMs.
     pub(super) fn take_machines(&mut self, work: &Work, (started, lease): (Time, Epoch), done: &MachinesDone) {
         let now = self.clock.now;
         let keep_until = match work {
@@ -203,7 +195,7 @@ impl State {
         }
     }
 
-    /// Notes in a job of several machines which of them have their points.
+    /// Records in a group job which VMs have their points.
     pub(super) fn note_made(&mut self, id: JobId, done: &MachinesDone) {
         self.change_job(id, |job| {
             if let Work::Together(GroupBackupJob { made, .. }) = &mut job.spec.work {
@@ -218,7 +210,7 @@ impl State {
         });
     }
 
-    /// Has a job go on with the machines that have no point yet, after those of the others count.
+    /// Continues a job with the failed VMs, after the points of the others are committed.
     pub(super) fn go_on_with_failed(&mut self, id: JobId, done: &MachinesDone) {
         let Some((_, failure)) = done.failed.first() else {
             return;
@@ -231,7 +223,7 @@ impl State {
             }
         });
         self.end_attempt(id, Some(&failure.short()), done.retry_at);
-        // Where that was the last try, each of them has a reason of its own.
+        // If that was the last attempt, give each item its own failure.
         for (item, failure) in &done.failed {
             if let Some(item) = self.items.get_mut(item)
                 && let Some(last) = item.last_failure.as_mut().filter(|last| last.job == id)
@@ -241,7 +233,6 @@ impl State {
         }
     }
 
-    /// Checks what must hold of groups and notes.
     pub(super) fn check_groups(&self) -> Result<(), String> {
         if let Some((id, _)) = self.together.iter().find(|(id, _)| !self.policies.contains(id)) {
             return Err(format!("policy {id} holds machines together, and is gone"));

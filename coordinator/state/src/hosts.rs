@@ -1,8 +1,8 @@
-//! Remembers where an item was backed up last when the job that says so is about to be forgotten.
+//! Records where an item was last backed up, before that job leaves the job history.
 //!
-//! After the loss of a host, people restore all that it had. No worker sees its machines any more, and a large cluster forgets its jobs within a day. So the leader
-//! notes the workers of such jobs before that (`lead::hosts::due`), unless the item itself names its host. This module only keeps the notes. It has one
-//! for each item at most, and none for an item that is gone.
+//! After the loss of a host, users restore all its VMs. No worker sees them any more, and a large cluster forgets its jobs within a day.
+//! So the leader records the workers of such jobs first (`leader::hosts::due`), unless the item itself names its host.
+//! This module only stores the records: at most one per item, and none for a removed item.
 
 use std::collections::BTreeSet;
 
@@ -15,23 +15,23 @@ use super::texts::{check_batch, check_label};
 use super::{ENDED_JOBS_MAX, State};
 use crate::work::{BackupJob, GroupBackupJob};
 
-/// The form of entries that knows these notes.
+/// The log version that introduced these records.
 pub(super) const HOSTS_FORM: u16 = 10;
 
 impl State {
-    /// The name of the worker that backed an item up last, as far as that was noted. Jobs that are remembered may know a later one.
+    /// The recorded name of the worker that last backed up an item. The job history may have a later one.
     pub fn noted_host(&self, item: ItemId) -> Option<&str> {
         self.hosts.get(&item).map(String::as_str)
     }
 
-    /// The jobs that are forgotten when so many others have ended, the first first.
+    /// The jobs that will leave the history once `others` more have ended, oldest first.
     pub fn forgotten_after(&self, others: usize) -> impl Iterator<Item = JobId> + '_ {
         let ended = &self.views.ended;
         let too_many = (ended.len() + others).saturating_sub(ENDED_JOBS_MAX);
         ended.iter().take(too_many).map(|(_, job)| *job)
     }
 
-    /// The items of which a job has made points, and the workers that made them. A job of several machines may have failed with some of them: the others count.
+    /// The items for which a job made points, with their workers. A group job that partly failed still yields its successful VMs.
     pub fn backed_up(&self, job: &Job) -> Vec<(ItemId, WorkerId)> {
         let Some(last) = job.attempts.last().map(|attempt| attempt.worker) else {
             return Vec::new();
@@ -51,7 +51,7 @@ impl State {
         }
     }
 
-    /// The worker that made a machine's point in one of several attempts: a machine that failed may have moved before the next one. None if the point is gone.
+    /// The worker that made a VM's point in a job with several attempts, between which a VM may migrate. `None` if the point is gone.
     fn maker_of(&self, job: &Job, item: ItemId) -> Option<WorkerId> {
         let lease = |point: PointId| Some(self.notes.get(&point)?.lease);
         let leases: BTreeSet<Epoch> = self.points_of(item).filter_map(lease).collect();
@@ -64,7 +64,7 @@ impl State {
         hosts.iter().try_for_each(|(_, host)| check_label("hosts", host))?;
         let mut noted = 0;
         for (item, host) in hosts {
-            // It may have gone since the leader looked.
+            // The item may have been removed since the leader proposed this.
             if self.items.contains(item) {
                 self.hosts.insert(*item, host.clone());
                 noted += 1;

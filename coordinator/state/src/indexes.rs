@@ -1,4 +1,4 @@
-//! Values that are often needed, computed from the rows. Every change updates them, and a restart computes them again.
+//! Secondary indexes over the rows. Every change updates them, and a restart rebuilds them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -19,68 +19,63 @@ use Change::{Comes, Goes};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Views {
-    /// Items by name; two only where somebody asked for it.
+    /// Items by name. A name repeats only if a user asked for that.
     pub(super) item_names: BTreeMap<String, BTreeSet<ItemId>>,
-    /// Items by the machine that they are.
     pub(super) machine_items: BTreeMap<MachineId, BTreeSet<ItemId>>,
     pub(super) vault_names: BTreeMap<String, VaultId>,
     pub(super) policy_names: BTreeMap<String, PolicyId>,
     /// Workers that are not removed, by name.
     pub(super) worker_names: BTreeMap<String, WorkerId>,
-    /// Points of each item by time, hidden ones too.
+    /// Each item's points by time, including soft-deleted ones.
     pub(super) points_of: BTreeSet<(ItemId, Time, PointId)>,
-    /// Jobs that wait or run.
+    /// Queued or running jobs.
     pub(super) open: BTreeSet<JobId>,
-    /// Jobs that have ended, the first first.
+    /// Ended jobs, oldest first.
     pub(super) ended: BTreeSet<(Time, JobId)>,
     pub(super) backup_of: BTreeMap<ItemId, JobId>,
-    /// The open catalogue or claim of a vault.
+    /// A vault's open catalogue job (`false`) or claim job (`true`).
     pub(super) upkeep_of: BTreeMap<(VaultId, bool), JobId>,
-    /// Jobs that are to put a catalogue, or were, of each vault.
+    /// Each vault's catalogue jobs, open or ended.
     pub(super) catalogues_of: BTreeSet<(VaultId, JobId)>,
     pub(super) restore_to: BTreeMap<(String, String), JobId>,
-    /// Open jobs that read a point, but for backups.
+    /// Open jobs that read a point, except backups.
     pub(super) readers_of: BTreeMap<PointId, BTreeSet<JobId>>,
-    /// How many jobs of a vault wait or run.
+    /// The number of queued or running jobs per vault.
     pub(super) open_in: BTreeMap<VaultId, u64>,
     pub(super) leases_of: BTreeMap<WorkerId, BTreeSet<JobId>>,
-    /// Jobs that wait, as placement asks for them, and how many run.
     pub(super) queue: Queue,
-    /// Items of each vault, those included of which only points are left.
+    /// Each vault's items, including unprotected ones that still have points.
     pub(super) all_items_of: BTreeSet<(VaultId, ItemId)>,
     /// How many items of a vault are protected.
     pub(super) items_of: BTreeMap<VaultId, u64>,
-    /// How many items have a policy.
+    /// The number of items per policy.
     pub(super) items_under: BTreeMap<PolicyId, u64>,
-    /// Points of a vault.
     pub(super) points_in: BTreeMap<VaultId, u64>,
-    /// Points of a vault that are given up.
     pub(super) given_up_in: BTreeMap<VaultId, u64>,
-    /// The open job of a part of a cycle.
+    /// The open job of each garbage collection part.
     pub(super) parts_of: BTreeMap<(VaultId, SweepPart), JobId>,
-    /// The open job of a store, by what it does there.
     pub(super) store_jobs: BTreeMap<(VaultId, u16, StoreTask), JobId>,
-    /// Points that a store lacks, and the entry that made each count.
+    /// Points that some store lacks, with the entry that committed each.
     pub(super) owed_of: BTreeMap<PointId, u64>,
-    /// How many rows are owed in a vault.
+    /// The number of backlog rows per vault.
     pub(super) owed_in: BTreeMap<VaultId, u64>,
-    /// Those of them that stand for changed keys.
+    /// The backlog rows that stand for key changes.
     pub(super) keys_owed: BTreeMap<VaultId, BTreeSet<u64>>,
-    /// Points of a vault that damage was found under.
+    /// Each vault's corrupt points.
     pub(super) harmed_in: BTreeMap<VaultId, BTreeSet<PointId>>,
-    /// Points of a vault that were removed, and whose data only a hold keeps.
+    /// Each vault's soft-deleted points whose data only a legal hold keeps.
     pub(super) held_back_in: BTreeMap<VaultId, BTreeSet<PointId>>,
-    /// By how many open sessions, and jobs that are done apart, a point is held.
+    /// The number of open sessions and detached jobs that pin each point.
     pub(super) pins: BTreeMap<PointId, u64>,
-    /// Where the answer to a key and kind of change is.
+    /// The row in `answers` for an idempotency key and command kind.
     pub(super) answers: BTreeMap<(IdempotencyKey, u8), u64>,
 }
 
-/// How many points a vault has, hidden ones too.
+/// A vault's point counts, including soft-deleted points.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PointCounts {
     pub all: u64,
-    /// Those that damage was found under.
+    /// Corrupt points.
     pub harmed: u64,
 }
 
@@ -89,7 +84,7 @@ pub struct PointCounts {
 pub struct RunningOn {
     /// Those that take a permit.
     pub permits: u64,
-    /// Those that are done apart ([`Work::is_apart`]).
+    /// Detached jobs ([`Work::is_apart`]).
     pub apart: u64,
 }
 
@@ -152,7 +147,7 @@ impl Views {
         }
     }
 
-    /// What the job needs is as it was when the job came.
+    /// `needs` must be the same as when the job was indexed.
     pub(super) fn note_job(&mut self, change: Change, id: JobId, job: &Job, needs: Needs<'_>) {
         let vault = job.spec.vault;
         if job.spec.work == Work::Catalogue {
@@ -232,7 +227,7 @@ impl Views {
     }
 }
 
-/// What happens to a row that something is computed from.
+/// Whether a row is added to the indexes or removed from them.
 #[derive(Clone, Copy)]
 pub(super) enum Change {
     Comes,
@@ -253,7 +248,7 @@ fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V, change: Change) {
     };
 }
 
-/// Changes the set of a key. No set stays empty.
+/// Updates a key's set, and removes the set if it becomes empty.
 pub(super) fn put_under<K: Ord, T: Ord>(sets: &mut BTreeMap<K, BTreeSet<T>>, key: K, element: T, change: Change) {
     let mut set = sets.remove(&key).unwrap_or_default();
     put(&mut set, element, change);
@@ -262,7 +257,7 @@ pub(super) fn put_under<K: Ord, T: Ord>(sets: &mut BTreeMap<K, BTreeSet<T>>, key
     }
 }
 
-/// Changes the count of a key by one. No count stays 0.
+/// Changes a key's count by one, and removes the count if it becomes 0.
 pub(super) fn count<K: Ord + Copy>(counts: &mut BTreeMap<K, u64>, key: K, change: Change) {
     let count = counts.entry(key).or_default();
     *count = match change {
@@ -274,7 +269,7 @@ pub(super) fn count<K: Ord + Copy>(counts: &mut BTreeMap<K, u64>, key: K, change
     }
 }
 
-/// Where a restore writes: one path for all the ways to write it down, as far as that can be said without looking.
+/// Normalizes a restore target lexically, without file system access, so that different spellings of a path match.
 fn place(host: &str, path: &str) -> (String, String) {
     let parts = path.split('/').filter(|part| !part.is_empty() && *part != ".");
     let root = if path.starts_with('/') { "/" } else { "" };
@@ -297,7 +292,6 @@ impl State {
         self.views.policy_names.get(name).copied()
     }
 
-    /// The worker of that name.
     pub fn worker_named(&self, name: &str) -> Option<WorkerId> {
         self.views.worker_names.get(name).copied()
     }
@@ -306,7 +300,6 @@ impl State {
         self.views.vault_names.iter().map(|(name, id)| (name.as_str(), *id))
     }
 
-    /// Policies by name.
     pub fn policies_by_name(&self) -> impl Iterator<Item = (&str, PolicyId)> {
         self.views.policy_names.iter().map(|(name, id)| (name.as_str(), *id))
     }
@@ -316,7 +309,7 @@ impl State {
         self.views.worker_names.iter().map(|(name, id)| (name.as_str(), *id))
     }
 
-    /// Items by name and id, from there on; that one included.
+    /// Items ordered by name and id, starting at the given pair (inclusive).
     pub fn items_by_name_from<'s>(
         &'s self,
         name: &str,
@@ -337,12 +330,12 @@ impl State {
             })
     }
 
-    /// Points of an item, the newest first, hidden ones too.
+    /// An item's points, newest first, including soft-deleted ones.
     pub fn points_of(&self, item: ItemId) -> impl DoubleEndedIterator<Item = PointId> + '_ {
         self.points_up_to(item, Time(i64::MAX), PointId([255; 16]))
     }
 
-    /// Points of an item that are not newer than that, the newest first, hidden ones too. Points of one time come in the order of their ids.
+    /// An item's points up to (`time`, `point`), newest first, including soft-deleted ones. Ids break ties.
     pub fn points_up_to(
         &self,
         item: ItemId,
@@ -365,7 +358,7 @@ impl State {
         }
     }
 
-    /// Points of a vault that were removed, and whose data only a hold keeps.
+    /// A vault's soft-deleted points whose data only a legal hold keeps.
     pub fn held_back_in(&self, vault: VaultId) -> impl ExactSizeIterator<Item = PointId> + '_ {
         const NONE: &BTreeSet<PointId> = &BTreeSet::new();
         self.views.held_back_in.get(&vault).unwrap_or(NONE).iter().copied()
@@ -376,12 +369,11 @@ impl State {
         self.views.given_up_in.get(&vault).copied().unwrap_or(0)
     }
 
-    /// The job that does a part of a cycle in a vault, or waits to.
+    /// The queued or running job for a garbage collection part.
     pub fn open_part(&self, vault: VaultId, part: SweepPart) -> Option<JobId> {
         self.views.parts_of.get(&(vault, part)).copied()
     }
 
-    /// The job that does something in a store, if one waits or runs.
     pub fn open_store_job(&self, vault: VaultId, store: u16, task: StoreTask) -> Option<JobId> {
         self.views.store_jobs.get(&(vault, store, task)).copied()
     }
@@ -392,7 +384,7 @@ impl State {
         self.views.store_jobs.range(jobs).map(|(_, job)| *job)
     }
 
-    /// What was answered to a change of a kind, as long as that is remembered.
+    /// The cached reply for an idempotency key and command kind.
     pub fn answer(&self, key: &IdempotencyKey, kind: u8) -> Option<&Answered> {
         let number = self.views.answers.get(&(*key, kind))?;
         self.answers.get(number)
@@ -405,11 +397,11 @@ impl State {
         if self.points.get(&newest)?.time <= self.now() {
             return Some(newest);
         }
-        // The log's clock went back behind this point, which no older log has. Then the jobs show which point was made last.
+        // The log's clock went back before this point, which never happens in older logs. The job history shows which point was made last.
         self.made_of(item).into_iter().rev().find(is_visible).or(Some(newest))
     }
 
-    /// Jobs that wait or run.
+    /// Queued or running jobs.
     pub fn open_jobs(&self) -> impl Iterator<Item = JobId> + '_ {
         self.views.open.iter().copied()
     }
@@ -418,21 +410,20 @@ impl State {
         self.views.open.len()
     }
 
-    /// The backup of an item that waits or runs.
     pub fn open_backup(&self, item: ItemId) -> Option<JobId> {
         self.views.backup_of.get(&item).copied()
     }
 
-    /// The catalogue job (or, with `claims`, the claim) of a vault that waits or runs.
+    /// A vault's open catalogue job or, with `claims`, its open claim job.
     pub fn open_upkeep(&self, vault: VaultId, claims: bool) -> Option<JobId> {
         self.views.upkeep_of.get(&(vault, claims)).copied()
     }
 
-    /// Since when the newest catalogue of a vault lacks something: since the first job was made that was to put another one, ten minutes after it at most.
-    /// None where it lacks nothing, or another one is not due yet. Of a cluster that forgets its jobs within hours it may be less.
+    /// Since when a vault's catalogue is stale: the creation of the first job to replace it, at most ten minutes after the change.
+    /// `None` if it is current, or no new one is due yet. A cluster that forgets its jobs within hours may underreport the age.
     pub fn catalogue_lacks_since(&self, vault: VaultId) -> Option<Time> {
         let row = self.vaults.get(&vault).filter(|row| row.catalogue_is_behind())?;
-        // The job that made it is older than its session. Jobs that failed later or still wait are newer.
+        // The job that wrote the catalogue is older than its session. Jobs that failed later or are still queued are newer.
         let put_by = row.catalogue.map_or(0, |(_, session)| session.0);
         let mut later = self
             .views
@@ -442,35 +433,33 @@ impl State {
         self.jobs.get(first).map(|job| job.created)
     }
 
-    /// The restore that waits to write to a place, or does.
+    /// The queued or running restore that writes to this target.
     pub fn open_restore(&self, host: &str, path: &str) -> Option<JobId> {
         self.views.restore_to.get(&place(host, path)).copied()
     }
 
-    /// How many jobs of a vault wait or run.
     pub fn open_jobs_in(&self, vault: VaultId) -> u64 {
         self.views.open_in.get(&vault).copied().unwrap_or(0)
     }
 
-    /// Jobs that wait or run, in order, after one of them; none: all.
+    /// Queued or running jobs after `job`, in id order; `None` yields all.
     pub fn open_jobs_after(&self, job: Option<JobId>) -> impl Iterator<Item = JobId> + '_ {
         let from = job.map_or(Bound::Unbounded, Bound::Excluded);
         self.views.open.range((from, Bound::Unbounded)).copied()
     }
 
-    /// Jobs that ended then or later and are remembered, the first first.
+    /// Jobs in the history that ended at or after `time`, oldest first.
     pub fn ended_since(&self, time: Time) -> impl Iterator<Item = (Time, JobId)> + '_ {
         self.views.ended.range((time, JobId(0))..).copied()
     }
 
-    /// Jobs that ended before then may be forgotten; none: no job is. One that is tried again has not ended any more, so that those which wait or run count,
-    /// too: where there are nearly too many, this says so a little early.
+    /// Jobs that ended before this time may have left the history; `None` if none has. Open jobs count towards the bound here,
+    /// because a retry reopens an ended job. So a nearly full history reports this a little early.
     pub fn ended_forgotten_before(&self) -> Option<Time> {
         let (oldest, _) = self.views.ended.first()?;
         (self.jobs.len() >= ENDED_JOBS_MAX).then_some(*oldest)
     }
 
-    /// When the job ended that ended last.
     pub fn last_ended(&self) -> Option<Time> {
         self.views.ended.last().map(|(time, _)| *time)
     }
@@ -479,7 +468,6 @@ impl State {
         self.views.leases_of.get(&worker).into_iter().flatten().copied()
     }
 
-    /// How many jobs run on a worker.
     pub fn running_on(&self, worker: WorkerId) -> RunningOn {
         let jobs = self.leases_of(worker).filter_map(|id| self.jobs.get(&id));
         jobs.fold(RunningOn::default(), |mut running, job| {
@@ -491,7 +479,6 @@ impl State {
         })
     }
 
-    /// Every running job.
     pub fn leases(&self) -> impl Iterator<Item = JobId> + '_ {
         self.views.leases_of.values().flatten().copied()
     }
@@ -511,7 +498,7 @@ impl State {
         self.views.items_under.get(&policy).copied().unwrap_or(0)
     }
 
-    /// Whether an open session holds a point, or a job that is done apart.
+    /// Whether an open session or a detached job pins a point.
     pub fn is_pinned(&self, point: PointId) -> bool {
         self.views.pins.contains_key(&point)
     }

@@ -1,25 +1,25 @@
-//! What holds after every entry.
+//! The invariants that hold after every entry.
 //!
 //! 1. A job runs if and only if its newest attempt has no end and its session is open, under the attempt's epoch.
 //! 2. A session belongs to a running job; no two sessions belong to one job.
-//! 3. A job that is done and backed up has made exactly one point, and no point was made by two jobs.
-//! 4. A point that a session or a job holds is in the table; so are the item of every point, the vault and the policy of every item, the vault of every open job.
+//! 3. A completed backup job has made exactly one point, and no point was made by two jobs.
+//! 4. Every pinned point exists, as do each point's item, each item's vault and policy, and each open job's vault.
 //!    A vault that is being removed has no open job. It protects nothing, and neither does one whose data are being deleted.
 //! 5. An item has at most one open backup.
 //! 6. A point is in the table or given up, not both.
 //! 7. Epochs, sessions and jobs have numbers no greater than the index of the last entry.
-//! 8. What is computed from the rows is as if computed anew. No table exceeds its bound.
-//! 9. A limit of a job or a worker is of one that is there and not over.
-//! 10. A slot belongs to a worker that is not removed and serves, under a grant no newer than the newest one, which began its lineage or came after it.
-//! 11. A message that waits is of a channel that is there, and no channel has more of them than its bound.
-//! 12. A kept log is of an attempt that is remembered; all of them are within their bounds.
-//! 13. What verifies have said is of a vault that is there, and nothing of it is covered by a later verify.
-//! 14. A certificate is noted of workers that are not removed.
-//! 15. A machine, a rule, a note and what holds machines together belong to an item, a policy, a vault or a point that is there.
-//! 16. A list of packs and what was forgotten belong to a vault that is there. A cycle is newer than all that have ended.
-//! 17. The main store of a vault is where the vault's row says. What is owed belongs to a vault with several stores, and at least one of them lacks it.
-//! 18. A browser is signed in with a token that is there.
-//! 19. A point that copies left out of a store is there, and so is the store, beside another one.
+//! 8. The secondary indexes equal a fresh rebuild from the rows. No table exceeds its bound.
+//! 9. A limit on a job or a worker refers to an open job, or to a worker that is not removed.
+//! 10. A slot's owner is a serving worker that is not removed. The slot's grant lies between its `since` and the newest grant.
+//! 11. A queued message belongs to an existing channel, and no channel's queue exceeds its bound.
+//! 12. A stored job log belongs to an attempt in the history, and the logs are within their bounds.
+//! 13. Verify results belong to an existing vault, and none is superseded by a later verify.
+//! 14. Certificates are recorded only for workers that are not removed.
+//! 15. VM settings, rules, notes and consistency groups refer to existing items, policies, vaults and points.
+//! 16. Pack lists and purge requests belong to an existing vault. An active garbage collection run is newer than all ended ones.
+//! 17. A vault's main store has the URL in the vault's row. A backlog row belongs to a vault with several stores, and at least one lacks it.
+//! 18. A browser's sign-in refers to an existing token.
+//! 19. A left-out point exists, and so does its store, in a vault with several stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,14 +38,14 @@ use super::{
     State, TOKENS_MAX, VAULTS_MAX,
 };
 
-/// Up to so many rows everything is checked after every entry; above, after every so many entries.
+/// Up to this many rows, the invariants are checked after every entry. Above that, the interval grows with the row count.
 #[cfg(debug_assertions)]
 const CHECKED_ALWAYS: usize = 200;
 
 impl State {
     #[cfg(debug_assertions)]
     pub(super) fn assert_invariants(&self, index: u64) {
-        // Slots change rarely and all of them at once: they are looked at when they do.
+        // Slots change rarely and all at once. So they do not count as rows here, and a grant triggers a check.
         let rows = self.rows_count() - self.slots.len();
         let granted = self.clock.slot_map == index;
         let due = rows <= CHECKED_ALWAYS || granted || index.is_multiple_of((rows * 8) as u64);
@@ -54,10 +54,7 @@ impl State {
         }
     }
 
-    /// Checks all of them; costs a pass over all rows.
-    ///
-    /// # Errors
-    /// The first that does not hold, in words.
+    /// Checks all invariants in one pass over the rows, and describes the first violation.
     pub fn check_invariants(&self, index: u64) -> Result<(), String> {
         let mut made = BTreeSet::new();
         let mut backups = BTreeSet::new();
@@ -159,7 +156,7 @@ impl State {
             ("ended jobs", self.views.ended.len(), ENDED_JOBS_MAX),
             ("vaults", self.vaults.len(), VAULTS_MAX as usize),
             ("policies", self.policies.len(), VAULTS_MAX as usize),
-            // Those of a lost cluster stay beside those of the one that was founded again from it.
+            // After a cluster recovery, the lost cluster's nodes stay beside the new ones.
             ("workers", self.workers.len(), 2 * NODES_MAX as usize),
             ("coordinators", self.members.len(), 2 * NODES_MAX as usize),
             ("tokens", self.tokens.len(), TOKENS_MAX as usize),

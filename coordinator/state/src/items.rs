@@ -1,4 +1,4 @@
-//! Items: protected machines.
+//! Items: protected VMs or sets of disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,37 +15,29 @@ use super::{ITEMS_MAX, State};
 
 const DISKS_MAX: usize = 128;
 
-/// Where one disk is read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskSpec {
-    /// Its name in the item.
     pub name: String,
-    /// Its path on the host.
     pub path: String,
     /// `raw`, `qcow2`, …; empty: by the extension.
     pub format: String,
 }
 
-/// A protected machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemSpec {
-    /// Its name.
     pub name: String,
-    /// Its vault.
     pub vault: VaultId,
-    /// Its policy, if it has one.
     pub policy: Option<PolicyId>,
     /// The host (a worker's name) that reaches its disks; empty: any worker that matches the labels.
     pub host: String,
     /// Labels that a worker must have.
     pub worker_labels: BTreeMap<String, String>,
-    /// Labels of the item, for people.
+    /// Labels for users to organize items.
     pub labels: BTreeMap<String, String>,
-    /// Its disks.
     pub disks: Vec<DiskSpec>,
     /// Disks may change while they are read; points are marked.
     pub allow_live: bool,
-    /// Images may have backing files outside of their folder.
+    /// Images may have backing files outside their directory.
     pub allow_backing: bool,
 }
 
@@ -57,9 +49,8 @@ impl State {
         }
     }
 
-    /// An item of that name in that vault which is not protected any more: the one with the newest point, if there are several (of other clusters).
-    ///
-    /// A machine is the same one under another name, and another machine is not the same one under its name.
+    /// Finds an unprotected item of that name and vault. Among several (from other clusters), picks the one with the newest point.
+    /// A VM's identity overrides the name: a renamed VM matches, and a different VM with the same name does not.
     fn former_item(&self, name: &str, vault: VaultId, machine: Option<&MachineSpec>) -> Option<ItemId> {
         let is_former = |id: &ItemId| {
             let item = self.items.get(id);
@@ -86,7 +77,7 @@ impl State {
         check_label("name", &spec.name)?;
         self.lasting_vault(spec.vault)?;
         self.check_policy_of(spec)?;
-        // Those of a machine are found by its worker.
+        // A VM needs no disks here, because its worker discovers them.
         if spec.disks.is_empty() && !is_machine || spec.disks.len() > DISKS_MAX {
             return Err(Refusal::invalid("disks", format!("must name 1 to {DISKS_MAX} disks")));
         }
@@ -127,7 +118,7 @@ impl State {
         if self.items.contains(&id) {
             return Err(Refusal::exists("item", id));
         }
-        // A machine that was protected in this vault before goes on where it was: its points and its next parent are those.
+        // A VM that was protected in this vault before reuses its item, and so keeps its points and its next parent.
         let before = self.former_item(&spec.name, spec.vault, machine);
         if before.is_none() {
             Refusal::check_room("items", self.items.len(), ITEMS_MAX)?;
@@ -137,7 +128,7 @@ impl State {
         let mut item = known.unwrap_or_else(|| Item::new(spec.clone(), index, now));
         let disks = std::mem::replace(&mut item.spec, spec.clone()).disks;
         if machine.is_some() && spec.disks.is_empty() {
-            // By their paths the disks of a machine find themselves in points from before it was one.
+            // Keep the disks: their paths match the VM's disks with points from before the item was a VM.
             item.spec.disks = disks;
         }
         item.version = index;
@@ -168,11 +159,11 @@ impl State {
             return Err(Refusal::invalid("vault", rule));
         }
         if before.protected {
-            // A new name is asked for as when protecting; one that is there twice already was.
+            // A new name must be unique, as when protecting. An unchanged duplicate name was already accepted.
             let is_machine = is_machine || self.machines.contains(&id);
             self.check_item(id, spec, spec.name == before.spec.name, is_machine)?;
         } else {
-            // Its points go on expiring by a policy, which people must be able to change, or to take away.
+            // The item's points still expire by its policy, so users must be able to change or remove that.
             let mut policy_only = before.spec.clone();
             policy_only.policy = spec.policy;
             if policy_only != *spec {
@@ -210,7 +201,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// An item that is neither protected nor has points is forgotten.
+    /// Removes an item that is unprotected and has no points.
     pub(super) fn drop_item_if_empty(&mut self, id: ItemId) {
         let empty = self.items.get(&id).is_some_and(|item| !item.protected)
             && self.points_of(id).next().is_none()

@@ -19,7 +19,7 @@ impl State {
         self.jobs.known("job", &id)
     }
 
-    /// Changes a job and keeps the views in step.
+    /// Changes a job and updates the indexes.
     pub(super) fn change_job(&mut self, id: JobId, change: impl FnOnce(&mut Job)) {
         if let Some(mut job) = self.jobs.remove(&id) {
             self.views.note_job(Goes, id, &job, needs!(self));
@@ -47,7 +47,7 @@ impl State {
         Ok(())
     }
 
-    /// Checks what reads a point on a worker.
+    /// Validates a job that reads a point on a named worker.
     pub(super) fn check_reader(&self, point: PointId, host: &str, spec: &JobSpec) -> Result<(), Refusal> {
         self.check_point_in(point, spec)?;
         match self.worker_named(host) {
@@ -69,7 +69,7 @@ impl State {
         Refusal::check_room("jobs that wait or run", self.views.open.len(), OPEN_JOBS_MAX)
     }
 
-    /// Queues a job that was checked.
+    /// Queues a validated job.
     pub(super) fn queue(&mut self, index: u64, actor: &Actor, spec: &JobSpec) -> Reply {
         let id = JobId(index);
         let job = Job {
@@ -103,7 +103,7 @@ impl State {
 
     pub(super) fn cancel(&mut self, id: JobId) -> Result<Reply, Refusal> {
         let job = self.job(id)?;
-        // ◆ Between two attempts its process goes on, and a machine may run on it. So its worker ends it, and knows whether it may. Whoever cancels again does without.
+        // ◆ A detached process survives between attempts, and a VM may run on it. So its worker decides whether to end it. A second cancel forces it.
         let goes_on = job.spec.work.is_apart() && job.attempts_made > 0 && !job.cancel_requested;
         match job.state {
             JobState::Queued { .. } if goes_on => {
@@ -114,7 +114,7 @@ impl State {
                 self.end_job(id, JobState::Cancelled);
                 Ok(Reply::Done)
             }
-            // The worker hears of it with its next heartbeat and ends the attempt, or its lease runs out.
+            // The worker learns of it with its next heartbeat and ends the attempt, or its lease expires.
             JobState::Leased => {
                 self.change_job(id, |job| job.cancel_requested = true);
                 Ok(Reply::Done)
@@ -147,7 +147,7 @@ impl State {
         Ok(Reply::Made(id.0))
     }
 
-    /// Ends jobs that wait to read a point that is gone: they can never run.
+    /// Fails queued jobs whose point is gone, because they can never run.
     pub(super) fn end_readers_of(&mut self, point: PointId) {
         let readers = self.views.readers_of.get(&point).into_iter().flatten().copied();
         for id in readers.collect::<Vec<JobId>>() {
@@ -162,7 +162,7 @@ impl State {
         }
     }
 
-    /// Ends a job, and forgets the oldest that ended where there are too many.
+    /// Ends a job, and evicts the oldest ended jobs if the history is full.
     pub(super) fn end_job(&mut self, id: JobId, state: JobState) {
         let now = self.clock.now;
         self.change_job(id, |job| {

@@ -1,7 +1,7 @@
-//! Which stores of a vault open with its newest keys.
+//! Tracks which stores of a vault have its newest keys.
 //!
-//! A change of keys leaves a row of what is owed ([`Owed`]), without packs and points. ◆ The level of a store says nothing about keys: a store that was in doubt has
-//! its level from the log, and may still open with keys that were taken away. So each row stays until all stores have these keys, also those that take nothing new.
+//! A key change adds a backlog row ([`Owed`]) without packs and points. ◆ A store's level says nothing about keys: a resynced store gets its level
+//! from the log, and may still open with revoked keys. So each row stays until all stores have these keys, including drained ones.
 
 use tresor_vocabulary::ids::{SessionId, VaultId};
 
@@ -10,7 +10,7 @@ use super::backlog::{Owed, Placed};
 use super::entry::Time;
 
 impl Owed {
-    /// Whether it stands for changed keys.
+    /// Whether the row stands for a key change.
     pub(super) fn is_of_keys(&self) -> bool {
         let put = &self.placed;
         !self.is_list && self.points.is_empty() && put.parts.is_empty() && put.relies.is_empty()
@@ -18,13 +18,13 @@ impl Owed {
 }
 
 impl State {
-    /// The keys of a vault have changed. `placed` says which stores have them. Without it, only the main one has: that is all that older workers know.
+    /// Records a key change. `placed` names the stores with the new keys. Older workers omit it, and update only the main store.
     pub(super) fn owe_keys(&mut self, vault: VaultId, placed: Option<&Placed>) {
         let Some(main) = self.stores.get(&vault).map(|row| row.main) else {
             return;
         };
         let there = placed.map_or_else(|| vec![main], |placed| placed.whole_in.clone());
-        // A store takes new keys only if it has those before them. So these stores lack no earlier ones.
+        // A store accepts new keys only if it has the previous ones. So these stores lack no earlier change.
         let earlier = self.views.keys_owed.get(&vault).cloned().unwrap_or_default();
         for number in &there {
             self.have_keys(vault, *number, earlier.iter().copied());
@@ -33,9 +33,9 @@ impl State {
         self.enter_owed(vault, self.clock.applied, row);
     }
 
-    /// A copy job has brought a store the keys that it knew when it opened the vault.
+    /// Records that a copy job gave a store the keys that the job knew when it opened the vault.
     ///
-    /// ◆ `read` are the stores whose keys it had seen then. If none of them has the changed keys, the job took older ones for the newest. Then the row stays.
+    /// ◆ `read` lists the stores whose keys the job saw then. If none has the changed keys, the job copied stale ones, and the row stays.
     pub(super) fn note_keyed(&mut self, (vault, number): (VaultId, u16), session: SessionId, read: &[u16]) {
         let changes = self.views.keys_owed.get(&vault).into_iter().flatten();
         let changes = changes.copied().filter(|index| *index < session.0);
@@ -59,7 +59,7 @@ impl State {
         }
     }
 
-    /// Whether a store answers that has changed keys, as far as anybody knows.
+    /// Whether some store with these changed keys is believed to be reachable.
     fn can_read(&self, vault: VaultId, row: &Owed) -> bool {
         let Some(stores) = self.stores.get(&vault) else {
             return false;
@@ -82,7 +82,7 @@ impl State {
         rows.filter(move |row| !row.placed.whole_in.contains(&number))
     }
 
-    /// Since when a store lacks the newest keys; none: it has them. Until it gets them, it opens with the old keys, and not with the new ones.
+    /// Since when a store lacks the newest keys, if it does. Until it gets them, it opens only with the old keys.
     pub fn old_keys_since(&self, vault: VaultId, number: u16) -> Option<Time> {
         self.keys_owed_to(vault, number).next().map(|row| row.at)
     }

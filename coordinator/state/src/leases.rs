@@ -1,8 +1,8 @@
 //! Leases: a worker's right to run an attempt, from the grant to its end.
 //!
-//! A lease has the log index of its grant as its epoch, and the same entry opens the attempt's session under the same number. What a worker reports
-//! names both, and counts only while the job's newest attempt has that epoch and the session is open: so of all workers that believe in a
-//! lease of one job, at most one can complete it, and only once.
+//! A lease's epoch is the log index of its grant, and the same entry opens the attempt's session under the same number.
+//! A worker's report names both. It is accepted only while the job's newest attempt has that epoch and the session is open.
+//! So of all workers that believe they hold a job's lease, at most one can complete it, and only once.
 
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure;
@@ -21,11 +21,11 @@ use super::work::{Completed, Ending};
 use super::{APART_MAX, ATTEMPTS_KEPT, POINTS_MAX, State};
 use crate::work::{GroupBackupJob, StoreJob};
 
-/// Longest text of a failure that is kept, bytes: eight attempts of every remembered job may have one.
+/// The longest stored failure text, bytes. Every job in the history may have one for each of eight attempts.
 const FAILURE_TEXT_MAX: usize = 1024;
 
 impl Failure {
-    /// As it is kept. Its texts are cut and not refused: the attempt has failed, however long the story.
+    /// Truncates the texts for storage. Long texts are not refused, because the attempt has failed either way.
     pub(super) fn short(&self) -> Self {
         Self {
             kind: self.kind,
@@ -120,9 +120,9 @@ impl State {
         Ok(Reply::Leased { epoch, session })
     }
 
-    /// What a session of this work holds: the parent of a backup, what a reader reads.
+    /// The points that a session of this work pins: a backup's parents, or the point that a reader reads.
     ///
-    /// ◆ Refused when that is gone. A hidden point may still be read, but no point is made against it: [`State::newest_point`] is a visible one.
+    /// ◆ Refused if the point is gone. A soft-deleted point may be read, but is never a parent: [`State::newest_point`] returns a visible one.
     fn pins_of(&self, vault: VaultId, work: &Work) -> Result<Vec<PointId>, Refusal> {
         if let Some(point) = work.point() {
             self.points.known("point", &point)?;
@@ -136,7 +136,7 @@ impl State {
         }
     }
 
-    /// The running attempt, if `epoch` is its fence.
+    /// The running attempt, if its epoch is `epoch`.
     pub(super) fn attempt(&self, id: JobId, epoch: Epoch) -> Result<(&Job, &Attempt), Refusal> {
         let job = self.job(id)?;
         match job.running() {
@@ -154,7 +154,7 @@ impl State {
         }
     }
 
-    /// Whether `actor` may speak for an attempt: its worker, or the cluster.
+    /// Checks that `actor` may report on an attempt: only its worker and the cluster may.
     pub(super) fn check_speaker(actor: &Actor, attempt: &Attempt) -> Result<(), Refusal> {
         match actor {
             Actor::Cluster => Ok(()),
@@ -196,19 +196,19 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Ends the running attempt without a result: the session is aborted, and the job waits again, has failed or is cancelled.
+    /// Ends the running attempt without a result: the session is aborted, and the job is requeued, failed or cancelled.
     pub(super) fn end_attempt(&mut self, id: JobId, failure: Option<&Failure>, retry_at: Option<Time>) {
         let now = self.clock.now;
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        // Of what is done apart, only its worker says that it has ended.
+        // Only its worker can report that a detached job has ended.
         let is_wanted = !job.cancel_requested || job.spec.work.is_apart();
         let cancelled = !is_wanted || failure.is_some_and(|failure| failure.kind == failure::Kind::Cancelled);
         let mut work = job.spec.work.clone();
         let all = work.items().to_vec();
         if let Work::Together(GroupBackupJob { items, .. }) = &mut work {
-            // Those that were unprotected meanwhile are not tried again.
+            // Items that were unprotected meanwhile are not retried.
             items.retain(|item| self.items.get(item).is_some_and(|item| item.protected));
         }
         work.part(self.clock.applied);
@@ -229,7 +229,7 @@ impl State {
                 attempt.ended = Some(now);
                 attempt.failure = failed;
             }
-            // Out of the leases, whatever comes next.
+            // Leave the leased state first, whatever state follows.
             job.state = JobState::Queued {
                 not_before: retry_at.unwrap_or(now),
             };
@@ -256,7 +256,7 @@ impl State {
         }
     }
 
-    /// ◆ A closed session has no row, and its number is never given again: nothing that it still sends counts.
+    /// ◆ A closed session has no row, and its number is never reused, so all its later reports are refused.
     pub(super) fn close_session(&mut self, session: SessionId) {
         if let Some(row) = self.sessions.remove(&session) {
             for point in row.pins {
@@ -265,8 +265,8 @@ impl State {
         }
     }
 
-    /// Whether exactly this was reported and taken before. A worker that lost the answer (the leader changed) has to hear it when it asks again: told
-    /// that it is fenced, it would throw its bitmap away and read whole disks next time.
+    /// Whether this exact completion was already accepted. A worker that lost the reply in a leader change must get success on its retry.
+    /// If it were fenced instead, it would discard its dirty bitmap and read whole disks next time.
     fn is_taken(&self, actor: &Actor, completion: &Completion) -> bool {
         let Some(job) = self.jobs.get(&completion.job) else {
             return false;
@@ -286,7 +286,7 @@ impl State {
             && Self::check_speaker(actor, attempt).is_ok()
     }
 
-    /// ◆ One entry completes the attempt, commits the session and shows the point.
+    /// ◆ One entry completes the attempt, commits the session and makes the point visible.
     pub(super) fn complete(&mut self, index: u64, actor: &Actor, completion: &Completion) -> Result<Reply, Refusal> {
         let id = completion.job;
         if self.is_taken(actor, completion) {
@@ -328,7 +328,7 @@ impl State {
             if let Some(attempt) = job.attempts.last_mut() {
                 attempt.ended = Some(now);
             }
-            // Several attempts of a deletion succeed, and machines of this job may have points from earlier ones.
+            // Add, because a deletion has several successful attempts, and a group job may have points from earlier ones.
             job.counts += counts;
         });
         if matches!(ending, Ending::Again(_)) {
@@ -337,17 +337,17 @@ impl State {
         }
         self.end_job(id, JobState::Done { point });
         if point.is_some() && self.stores.get(&vault).is_none_or(Stores::is_alone) {
-            // The backup has found our claim. In a home without a running node, nobody else looks.
+            // The backup has found our claim. In a home without a running node, nothing else checks it.
             self.clear_fault(vault, None);
         }
         if !matches!(work, Work::Store(_)) {
-            // What is copied was counted before.
+            // Copied bytes were counted when they were first stored.
             self.add_stored(vault, counts);
         }
         Ok(Reply::Done)
     }
 
-    /// Shows the point of an item, after it was checked.
+    /// Commits an item's validated point.
     pub(super) fn commit_point(
         &mut self,
         item: ItemId,
@@ -358,8 +358,8 @@ impl State {
         let now = self.clock.now;
         let row = Point {
             item,
-            // The worker's clock is another one. Within the attempt, times of an item's points are in the order in which they came to count,
-            // so that a clock that is ahead does not keep its point the newest, and the parent of all that follow.
+            // The worker has its own clock. Clamping to the attempt keeps an item's points in commit order. Otherwise a clock
+            // that is ahead would keep its point the newest, and the parent of all that follow.
             time: point.time.max(started).min(now),
             keep_until,
             manifest: point.manifest,
@@ -396,7 +396,7 @@ impl State {
             return Err(Refusal::exists("point", point.point));
         }
         Refusal::check_room("points", self.points.len(), POINTS_MAX)?;
-        // A look at what no entry has said yet is none, and would pass every check below.
+        // A version that the log has not reached yet is invalid, and would pass every check below.
         if point.slot_map >= index || point.findings_seen >= index {
             return Err(Refusal::invalid("slot_map", "is of a later log than this"));
         }
@@ -404,7 +404,7 @@ impl State {
         check_bits("slots_missing", &point.slots_missing)?;
         self.check_not_fenced(vault)?;
         let vault = self.vaults.known("vault", &vault)?;
-        // ◆ Damage that was found since the session looked may lie under what it inherited.
+        // ◆ Damage that was found since the session last checked may affect data that it inherited.
         if point.findings_seen < vault.findings {
             return Err(Refusal::fenced(format!(
                 "a verify found damage in vault {} meanwhile, so the backup has to check what it reused",

@@ -1,11 +1,11 @@
-//! Points that copies left out of a store, because some of their data are whole nowhere.
+//! Points that copy jobs left out of a store, because no store has an intact copy of some of their data.
 //!
-//! Such a point holds up no others: the store's level passes it. But the store does not show it, and another one may still restore it, since one damaged frame keeps
-//! its whole pack from being copied. ◆ So the log notes which stores lack it. Without that, people would take out the only store that has the point.
+//! Such a point blocks no others: the store's level passes it. That store does not expose it, but another may still restore it, since one
+//! damaged frame keeps its whole pack from being copied. ◆ So the log records which stores lack it, or a user could remove the only one that has it.
 //!
-//! The notes of a store end when the store is doubted. Then a compare tries to bring everything again, and says what it has to leave out. Each attempt of a copy job does so
-//! with all points that the store is still to get. So their notes end when its lease begins. ◆ Without that, a note of an attempt that was killed would stay when a later one
-//! brings the point. Then people could take a lost store out, and give points up that this one has.
+//! Marking a store for resync clears its records: the resync retries everything, and reports what it leaves out. Each copy attempt does so for
+//! the store's pending points, so its lease clears their records. ◆ Otherwise a killed attempt's record would stay after a later one copied
+//! the point. A user could then remove a lost store, and give up points that this one has.
 
 use tresor_vocabulary::ids::{Epoch, JobId, PointId, VaultId};
 
@@ -16,7 +16,7 @@ use super::entry::Actor;
 use super::reply::{Refusal, Reply};
 use super::texts::check_batch;
 
-/// The form of entries that knows these notes.
+/// The log version that introduced these records.
 pub(super) const LEFT_OUT_FORM: u16 = 11;
 
 impl State {
@@ -25,13 +25,12 @@ impl State {
         self.is_whole_in(vault, number, point) && !self.is_left_out(vault, number, point)
     }
 
-    /// Whether copies left a point out of a store.
     pub(super) fn is_left_out(&self, vault: VaultId, number: u16, point: PointId) -> bool {
         let lacking = self.left_out.get(&(vault, point));
         lacking.is_some_and(|lacking| lacking.contains(&number))
     }
 
-    /// Points of a vault that copies left out, and of which stores.
+    /// A vault's left-out points, each with the stores that lack it.
     pub(super) fn left_out_in(&self, vault: VaultId) -> impl Iterator<Item = (PointId, &[u16])> {
         let rows = self
             .left_out
@@ -39,7 +38,7 @@ impl State {
         rows.map(|((_, point), lacking)| (*point, lacking.as_slice()))
     }
 
-    /// How many points copies left out of a store. What it is still to get is not among them.
+    /// The number of points left out of a store, not counting those still in its backlog.
     pub fn left_out_of(&self, vault: VaultId, number: u16) -> u64 {
         let lacking = self.left_out_in(vault).filter(|(_, lacking)| lacking.contains(&number));
         lacking
@@ -47,9 +46,9 @@ impl State {
             .count() as u64
     }
 
-    /// What notes the points that a copy job leaves out of its store. None: the log knows them, or the attempt is over.
+    /// The command that records the points that a copy job leaves out. `None` if the log has them already, or the attempt is over.
     ///
-    /// ◆ This comes before the log hears how far the store is. From then on, nothing else says that the store lacks them.
+    /// ◆ It must precede the progress report. After that report, nothing else shows that the store lacks these points.
     pub fn leaving_out(&self, (job, epoch): (JobId, Epoch), copied: &Copied) -> Option<Command> {
         let (row, _) = self.attempt(job, epoch).ok()?;
         let (vault, store) = row.copies_to()?;
@@ -58,7 +57,6 @@ impl State {
         (!points.is_empty()).then_some(Command::LeaveOut { job, epoch, points })
     }
 
-    /// Notes that a copy job leaves points out of its store.
     pub(super) fn leave_out(
         &mut self,
         actor: &Actor,
@@ -86,12 +84,12 @@ impl State {
         Ok(Reply::Changed(changed))
     }
 
-    /// Nobody knows any more what a store lacks, or it is out.
+    /// Clears a store's records, because it needs a resync or was removed.
     pub(super) fn forget_left_out_of(&mut self, id: VaultId, number: u16) {
         self.forget_left_out_if(id, number, |_, _| true);
     }
 
-    /// An attempt begins to bring a store what it lacks, and says what it leaves out. ◆ One that takes nothing new says nothing of that.
+    /// Clears the records of pending points when a copy attempt starts, which reports them anew. ◆ A drained store gets no report, and keeps them.
     pub(super) fn try_left_out_again(&mut self, id: VaultId, number: u16) {
         if !self.store(id, number).is_ok_and(|(_, store)| store.takes()) {
             return;

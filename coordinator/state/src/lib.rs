@@ -1,10 +1,9 @@
 //! The state of the control plane, as a pure value. The log's entries are applied to it one after another. Coordinators
 //! that applied the same entries have the same state.
 //!
-//! [`State::apply`] uses no clock and no random numbers, and visits rows only in the order of their keys. Everything else that it needs is
-//! in the entry. It
-//! returns an answer. [`State::take_changes`] returns the changed rows, which are stored in one batch with the entry's index. A restart
-//! loads the rows.
+//! [`State::apply`] uses no clock and no random numbers, and visits rows only in key order. All its other inputs are in the entry.
+//! It returns a reply. [`State::take_changes`] returns the changed rows, which are stored in one batch with the entry's index.
+//! A restart loads the rows.
 //!
 //! Read `entry` and `command` for the requests, `rows` for the data, and `reply` for the answers. Then read `jobs` and
 //! `leases`, which make sure that nothing completes twice. `invariants` lists what is always true.
@@ -28,8 +27,8 @@
 //!
 //! # What the log keeps
 //!
-//! - Per slot: the owner, the owner's life (one run of its process), `owner_epoch` (the granting entry) and `since`. A registering worker
-//!   names the life that last used its databases, if they are unchanged.
+//! - Per slot: the owner, its incarnation (`life`, one run of its process), `owner_epoch` (the granting entry) and `since`. A registering worker
+//!   names the incarnation that last used its databases, if they are unchanged.
 //! - Per garbage collection run: the writing sessions that were open when it began. Entries and sessions share their numbers, so the log
 //!   orders them without a clock.
 //! - Per replica: its `backlog`. A copy job reports which stores' keys it knew; the row stays if none had the newest.
@@ -135,36 +134,35 @@ pub use slots::SLOTS;
 pub use subject::Subject;
 pub use texts::BATCH_MAX;
 
-/// The form of entries before the log said otherwise.
+/// The log version until an entry raises it.
 const FIRST_FORM: u16 = 1;
-/// Points of a cluster: 3 million are about 800 MB of memory, with what finds them (`tests/memory.rs`).
+/// The most points per cluster: 3 million take about 800 MB of memory, with their indexes (`tests/memory.rs`).
 pub const POINTS_MAX: u64 = 3_000_000;
-/// Items of a cluster, those included of which only points are left.
+/// The most items per cluster, including unprotected ones that still have points.
 pub const ITEMS_MAX: u64 = 200_000;
-/// Points that are given up and not forgotten. A full list stops further ones; it never drops old ones, whose chunks may be going.
+/// The most given-up points on record. A full table refuses new ones; it never drops old ones, whose chunks may be under deletion.
 pub const GIVEN_UP_MAX: usize = 1_000_000;
-/// Jobs that wait or run: a job for every item, twice.
+/// The most queued or running jobs: two per item.
 pub const OPEN_JOBS_MAX: u64 = 2 * ITEMS_MAX;
-/// Ended jobs that are remembered: the oldest go first.
+/// The size of the job history. The oldest ended jobs are evicted first.
 pub const ENDED_JOBS_MAX: usize = 100_000;
-/// Attempts of a job that are remembered.
 pub const ATTEMPTS_KEPT: usize = 8;
-/// Jobs that a worker does apart at the same time: each may need 256 MiB, and one that opens files more.
+/// The most concurrent detached jobs per worker. Each may need 256 MiB, and a file-level restore more.
 pub const APART_MAX: u64 = 16;
-/// Vaults and policies of a cluster.
+/// The most vaults, and the most policies, per cluster.
 pub const VAULTS_MAX: u64 = 1000;
-/// Workers and coordinators, those included that are gone.
+/// The most workers, and the most coordinators, including removed ones.
 pub const NODES_MAX: u64 = 10_000;
-/// Tokens, those included that were ended.
+/// The most tokens, including revoked ones.
 pub const TOKENS_MAX: u64 = 10_000;
-/// Entries of the audit trail that are kept in the state: the oldest go first, and the chain begins at the oldest kept.
+/// The most audit entries in the state. The oldest are evicted first, and the chain starts at the oldest retained one.
 pub const AUDIT_MAX: usize = 100_000;
-/// Answers that are remembered for changes sent again.
+/// The most replies that are cached for retried requests.
 pub const ANSWERS_MAX: usize = 50_000;
-/// How long an answer is remembered at most, milliseconds: a client repeats for minutes, not for days.
+/// How long a reply is cached at most, milliseconds. A client retries for minutes, not for days.
 pub const ANSWERS_MS: i64 = 24 * 3600 * 1000;
 
-/// All that the control plane knows.
+/// The control plane's replicated state.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct State {
     cluster: Table<(), Cluster>,
@@ -188,42 +186,41 @@ pub struct State {
     told: Table<ToldOf, Told>,
     examined: Table<VaultId, Examined>,
     certificates: Table<WorkerId, Newest>,
-    /// Of items that are machines.
+    /// VM settings, for items that are VMs.
     machines: Table<ItemId, Machine>,
     declined: Table<MachineId, Declined>,
     rules: Table<String, Rule>,
     notes: Table<PointId, Note>,
-    /// Of policies whose machines belong together.
+    /// Policies whose VMs form a consistency group.
     together: Table<PolicyId, Together>,
-    /// Of vaults in which a cycle has begun.
+    /// Garbage collection state, for vaults that have had a run.
     sweeps: Table<VaultId, Sweep>,
-    /// Requests to delete the data of removed points soon, by the entry that made them.
+    /// Purge requests, by the entry that made them.
     forgotten: Table<u64, Forgotten>,
-    /// Of vaults that lie in several places.
+    /// Only replicated vaults have a row.
     stores: Table<VaultId, Stores>,
-    /// What a store of a vault lacks, by the entry that made it count.
+    /// The replication backlog, by vault and committing entry.
     owed: Table<(VaultId, u64), Owed>,
-    /// Stores that have no manifest any more of a point that is given up.
+    /// The stores that have deleted a given-up point's manifest.
     deleted: Table<PointId, Vec<u16>>,
     /// Browsers that are signed in.
     visits: Table<TokenId, Visit>,
-    /// Where items were backed up last whose jobs are forgotten, or soon will be.
+    /// Where items were last backed up, for jobs that have left the history or soon will.
     hosts: Table<ItemId, String>,
-    /// Stores that lack a point because copies left it out.
+    /// The stores that lack a point because copy jobs left it out.
     left_out: Table<(VaultId, PointId), Vec<u16>>,
-    /// What workers have found out about the stores of vaults.
     conditions: Table<VaultId, Conditions>,
     /// When a person confirmed that the cluster key has a copy.
     key_copy: Table<(), Time>,
-    /// Which logs of attempts the disk has.
+    /// The sizes of the job logs on disk.
     logs: logs::Logs,
-    /// What is computed from the rows.
+    /// Secondary indexes.
     views: Views,
-    /// The rows' own clock, kept beside the table so that every entry need not write it twice.
+    /// The working copy of the `marks` row, so that an entry writes that row only once.
     clock: Marks,
 }
 
-/// Numbers of tables are below this. That of the logs of attempts is one of them, and has its rows on disks alone.
+/// The exclusive upper bound of table numbers. One of them is the job log table, whose rows are only on disk.
 const TABLES: u8 = 37;
 
 /// Runs `$body` for every table of a state (`[&]` or `[&mut]`) with its number. A number is never given to another table.
@@ -248,7 +245,7 @@ macro_rules! each_table {
 }
 
 impl State {
-    /// Loads what [`Self::take_changes`] gave, in any order.
+    /// Loads the rows that [`Self::take_changes`] returned, in any order.
     pub fn load(rows: impl IntoIterator<Item = (u8, Vec<u8>, Vec<u8>)>) -> Result<Self, LoadError> {
         let mut state = Self::default();
         for (number, key, value) in rows {
@@ -270,10 +267,10 @@ impl State {
         Ok(state)
     }
 
-    /// Applies one entry. What is refused changes nothing but the clock and the audit trail.
+    /// Applies one entry. A refused entry changes only the clock and the audit trail.
     ///
     /// # Panics
-    /// When `index` is not greater than that of every entry before: the numbers of jobs, leases and sessions rest on it.
+    /// If `index` is not greater than every earlier index. Job, lease and session numbers rely on that.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Reply {
         assert!(
             index > self.clock.applied,
@@ -442,27 +439,26 @@ impl State {
         changes
     }
 
-    /// How many rows there are, without logs of attempts.
+    /// The number of rows, without job logs.
     pub fn rows_count(&self) -> usize {
         let mut count = 0;
         each_table!([&] self, |table, _number| count += table.len());
         count
     }
 
-    /// Every row as it is stored, in order of table and key, without logs of attempts, which are not here. They are encoded one by one, since all of them
-    /// together are as much again as the state.
+    /// Visits every stored row except job logs, in table and key order. Rows are encoded one by one, since all at once would double the memory.
     pub fn each_row(&self, mut take: impl FnMut(RowChange)) {
         each_table!([&] self, |table, n| table.all(n).for_each(&mut take));
     }
 
-    /// As [`Self::each_row`].
+    /// Collects the rows of [`Self::each_row`].
     pub fn all_rows(&self) -> Vec<RowChange> {
         let mut rows = Vec::new();
         self.each_row(|row| rows.push(row));
         rows
     }
 
-    /// The rows alone, to be read from while the state goes on. Costs a copy of all of them, and nothing of what is computed from them.
+    /// Copies the rows without the indexes, for reading while the state keeps changing.
     fn copy_of_rows(&self) -> Self {
         Self {
             cluster: self.cluster.clone(),
@@ -507,7 +503,7 @@ impl State {
         }
     }
 
-    /// Rows of a table after a key, in order, until so many bytes are reached.
+    /// A table's rows after `key`, in order, until `bytes_max` is reached.
     fn rows_after(&self, table: u8, key: Option<&[u8]>, bytes_max: usize) -> Vec<RowChange> {
         let mut rows = Vec::new();
         each_table!([&] self, |rows_of, n| if n == table {
@@ -516,7 +512,7 @@ impl State {
         rows
     }
 
-    /// A hash of all rows: equal states have equal ones.
+    /// A hash of all rows. Equal states have equal digests.
     pub fn digest(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         self.each_row(|row| {
@@ -532,7 +528,7 @@ impl State {
 }
 
 impl State {
-    /// The cluster, once it is founded.
+    /// `None` before the cluster is bootstrapped.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.cluster.get(&())
     }
@@ -542,7 +538,7 @@ impl State {
         !self.key_copy.is_empty()
     }
 
-    /// As [`Command::ConfirmKeyCopy`], without an entry that would shift the numbers of a story.
+    /// Like [`Command::ConfirmKeyCopy`], but without an entry that would shift a test's log indexes.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn assume_key_copy(&mut self) {
         self.key_copy.insert((), self.clock.now);
@@ -553,102 +549,93 @@ impl State {
         &self.clock
     }
 
-    /// The cluster's clock.
     pub fn now(&self) -> Time {
         self.clock.now
     }
 
-    /// Coordinators.
     pub fn members(&self) -> &Table<MemberId, Member> {
         &self.members
     }
 
-    /// Vaults.
     pub fn vaults(&self) -> &Table<VaultId, Vault> {
         &self.vaults
     }
 
-    /// Policies.
     pub fn policies(&self) -> &Table<PolicyId, Policy> {
         &self.policies
     }
 
-    /// Items.
     pub fn items(&self) -> &Table<ItemId, Item> {
         &self.items
     }
 
-    /// Of items that are machines, how each is backed up.
+    /// VM settings, for items that are VMs.
     pub fn machines(&self) -> &Table<ItemId, Machine> {
         &self.machines
     }
 
-    /// Machines that a person has unprotected.
+    /// VMs that a user has unprotected.
     pub fn declined(&self) -> &Table<MachineId, Declined> {
         &self.declined
     }
 
-    /// What is noted of points of machines.
     pub fn notes(&self) -> &Table<PointId, Note> {
         &self.notes
     }
 
-    /// Of policies whose machines belong together, how they are held.
+    /// The quiescing mode of each policy that is a consistency group.
     pub fn together(&self) -> &Table<PolicyId, Together> {
         &self.together
     }
 
-    /// Of vaults in which a cycle has begun: the list of packs that counts, and how far the cycle is.
+    /// The pack list in effect and the active garbage collection run, for vaults that have had a run.
     pub fn sweeps(&self) -> &Table<VaultId, Sweep> {
         &self.sweeps
     }
 
-    /// Of vaults that lie in several places: which, and how far each is. Others have no row.
+    /// The stores of replicated vaults, with their progress. Other vaults have no row.
     pub fn stores(&self) -> &Table<VaultId, Stores> {
         &self.stores
     }
 
-    /// Requests to delete the data of removed points soon, by the entry that made them, as long as there are data.
+    /// Purge requests whose data are not deleted yet, by the entry that made them.
     pub fn forgotten(&self) -> &Table<u64, Forgotten> {
         &self.forgotten
     }
 
-    /// Points, hidden ones too.
+    /// Includes soft-deleted points.
     pub fn points(&self) -> &Table<PointId, Point> {
         &self.points
     }
 
-    /// Points that are given up.
     pub fn given_up(&self) -> &Table<PointId, GivenUp> {
         &self.given_up
     }
 
-    /// Limits of use.
     pub fn limits(&self) -> &Table<LimitSubject, Limit> {
         &self.limits
     }
 
-    /// Channels of notifications, by name.
     pub fn channels(&self) -> &Table<String, Channel> {
         &self.channels
     }
 
-    /// Messages that wait to be taken, by number: older ones have lower ones.
+    /// Undelivered messages by number, oldest first.
     pub fn outbox(&self) -> &Table<u64, Parcel> {
         &self.outbox
     }
 
-    /// What was told.
+    /// What notifications have already reported.
     pub fn told(&self) -> &Table<ToldOf, Told> {
         &self.told
     }
 
-    /// Jobs, ended ones too.
+    /// Includes ended jobs.
     pub fn jobs(&self) -> &Table<JobId, Job> {
         &self.jobs
     }
 
-    /// Workers, removed ones too.
+    /// Includes removed workers.
     pub fn workers(&self) -> &Table<WorkerId, Worker> {
         &self.workers
     }
@@ -663,17 +650,16 @@ impl State {
         &self.slots
     }
 
-    /// Tokens, ended ones too.
+    /// Includes revoked and expired tokens.
     pub fn tokens(&self) -> &Table<TokenId, Token> {
         &self.tokens
     }
 
-    /// Browsers that are signed in, and some whose time is over.
+    /// Console sign-ins, including some expired ones.
     pub fn visits(&self) -> &Table<TokenId, Visit> {
         &self.visits
     }
 
-    /// The audit trail as far as it is kept.
     pub fn audit(&self) -> &Table<u64, Audited> {
         &self.audit
     }

@@ -1,5 +1,5 @@
-//! Limits of use for a store, a worker, a host or a job. Whoever proposed them has checked their hours. This module
-//! checks only their subjects and their number.
+//! Bandwidth, request and concurrency limits for a store, worker, host or job. The proposer has validated their time windows.
+//! This module checks only their subjects and their number.
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{JobId, WorkerId};
@@ -9,25 +9,23 @@ use super::reply::{Refusal, Reply};
 use super::table::RowKey;
 use super::texts::{LONG_LINE_MAX, check_count, check_label, check_line, check_long_line};
 
-/// Limits of a cluster: every coordinator looks at all of them each second.
+/// The most limits per cluster. Every coordinator evaluates all of them each second.
 pub const LIMITS_MAX: usize = 1000;
-/// Rules of a limit: one for each hour of a day.
+/// The most rules per limit: one for each hour of a day.
 const RULES_MAX: usize = 24;
-/// Windows of a rule: more than the schedule reads.
+/// The most windows per rule: more than the schedule parser accepts.
 const WINDOWS_MAX: usize = 32;
-/// The lowest limit in bytes a second. If a thousand workers share it, each still has some bytes a second. Below it, no larger put would ever end.
+/// The lowest limit in bytes a second. A thousand workers that share it each still get a share. Below it, a large upload would never end.
 pub(crate) const BYTES_MIN: u64 = 1000;
 
-/// What a limit binds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LimitSubject {
-    /// All stores whose URL is this or lies below it, of all workers together.
+    /// All stores at or below this URL. All workers share the limit.
     Store(String),
-    /// A worker, alone.
     Worker(WorkerId),
-    /// The disks of a host, of all workers there together.
+    /// The disks of a host. All workers there share the limit.
     Host(String),
-    /// A job, alone; it ends with the job.
+    /// The limit ends with the job.
     Job(JobId),
 }
 
@@ -56,7 +54,7 @@ impl RowKey for LimitSubject {
 }
 
 impl LimitSubject {
-    /// Whether a URL is a store's, or lies below it.
+    /// Whether the subject is a store prefix that covers `url`.
     pub fn has_store(&self, url: &str) -> bool {
         let Self::Store(prefix) = self else { return false };
         url.strip_prefix(prefix.as_str())
@@ -75,7 +73,7 @@ impl std::fmt::Display for LimitSubject {
     }
 }
 
-/// How much. Absent: not limited by this rule.
+/// A rule does not limit a rate that is `None`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LimitRates {
     /// Bytes a second into the store, or from the host's disks.
@@ -84,13 +82,13 @@ pub struct LimitRates {
     pub download: Option<u64>,
     /// Requests a second.
     pub requests: Option<u32>,
-    /// Of a job: requests at a time. Of others: jobs at a time.
+    /// Concurrent requests for a job; concurrent jobs for other subjects.
     pub concurrency: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LimitRule {
-    /// When it holds: `mon-fri 08:00-18:00`; none: always.
+    /// When the rule applies: `mon-fri 08:00-18:00`; empty: always.
     pub windows: Vec<String>,
     /// The IANA time zone of the windows.
     pub zone: String,
@@ -99,15 +97,15 @@ pub struct LimitRule {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limit {
-    /// Its rules: no two have the same windows.
+    /// No two rules have the same windows.
     pub rules: Vec<LimitRule>,
     /// The log index that changed it last.
     pub version: u64,
-    /// The log index that made it: before, nobody had a share of it.
+    /// The log index that created the limit. No share of it is older.
     pub since: u64,
 }
 
-/// Checks a rule but for what its hours mean.
+/// Validates a rule, without parsing its windows.
 pub fn check_rule(rule: &LimitRule) -> Result<(), Refusal> {
     check_count("windows", rule.windows.len(), WINDOWS_MAX)?;
     for window in &rule.windows {

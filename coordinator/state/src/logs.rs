@@ -1,8 +1,8 @@
 //! The logs of attempts, as their workers reported them.
 //!
 //! Their bytes are only on disk. The logs of a hundred thousand jobs would need more memory than the rest of the state. Log entries
-//! bring them to every member, and snapshots pass them on. Memory has only their sizes. So [`State::take_changes`] returns them and
-//! [`State::load`] takes them, but no other list of rows has them. A backup of the cluster's state goes without them.
+//! replicate them to every member, and snapshots include them. Memory has only their sizes. So [`State::take_changes`] returns them and
+//! [`State::load`] takes them, but no other list of rows has them. A backup of the cluster's state omits them.
 //!
 //! A log is deleted with its attempt: when the job is forgotten, or when it has more attempts than are remembered. The
 //! oldest also go if all together exceed [`LOGS_BYTES_MAX`] or [`LOGS_MAX`]. An attempt's number is that of its lease's
@@ -19,18 +19,17 @@ use super::error::LoadError;
 use super::reply::{Refusal, Reply};
 use super::table::{RowChange, RowKey as _, encode_row, read_row};
 
-/// The number of their table. It is none of those in memory.
+/// The table number of job logs. No in-memory table has it.
 pub(crate) const LOGS_TABLE: u8 = 19;
-/// Largest stored log of an attempt. Compressed, it has some hundred lines. A log entry carries it, beside the entries that decide.
+/// The largest stored log of an attempt: some hundred lines, compressed. It travels in the replicated log, beside the entries that change state.
 pub const LOG_BYTES_MAX: usize = 16 << 10;
-/// What all logs may take: sixty thousand of a usual size of 2 KiB. A snapshot carries them, and a start reads past them.
+/// The total size of all logs: sixty thousand of the usual 2 KiB. Snapshots carry them, and startup reads through them.
 pub const LOGS_BYTES_MAX: u64 = 128 << 20;
-/// How many there may be: 30 bytes of memory each.
+/// The most logs. Each takes 30 bytes of memory.
 pub const LOGS_MAX: usize = 200_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct LogRow {
-    /// Whose attempt.
     job: JobId,
     /// As its worker encoded it.
     log: Vec<u8>,
@@ -39,13 +38,13 @@ struct LogRow {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Logs {
     sizes: BTreeMap<Epoch, u32>,
-    /// All of them.
+    /// The sum of `sizes`.
     bytes: u64,
-    /// What was not collected yet.
+    /// Changes that are not collected yet.
     changes: BTreeMap<Epoch, Option<Vec<u8>>>,
 }
 
-/// What was not collected yet is no part of the value.
+/// Ignores uncollected changes.
 impl PartialEq for Logs {
     fn eq(&self, other: &Self) -> bool {
         self.sizes == other.sizes
@@ -88,19 +87,18 @@ impl Logs {
     }
 }
 
-/// Where the log of an attempt stands among the rows of a member: table and key.
+/// The table and key of an attempt's log.
 pub fn place(epoch: Epoch) -> (u8, Vec<u8>) {
     (LOGS_TABLE, epoch.to_bytes())
 }
 
-/// The log of a row that was found at [`place`], as its worker encoded it.
+/// Extracts the worker's encoded log from the row at [`place`].
 pub fn log_of(epoch: Epoch, row: &[u8]) -> Result<Vec<u8>, LoadError> {
     let (_, row) = read_row::<Epoch, LogRow>(LOGS_TABLE, &epoch.to_bytes(), row)?;
     Ok(row.log)
 }
 
 impl State {
-    /// Whether the log of an attempt is kept.
     pub fn has_log(&self, epoch: Epoch) -> bool {
         self.logs.sizes.contains_key(&epoch)
     }
@@ -110,12 +108,12 @@ impl State {
         self.logs.sizes.keys().next().copied()
     }
 
-    /// How many logs are kept, and how many bytes they have.
+    /// The number of stored logs, and their total bytes.
     pub fn logs_count(&self) -> (usize, u64) {
         (self.logs.sizes.len(), self.logs.bytes)
     }
 
-    /// Keeps what a worker logged of an attempt of its own. The attempt may have ended; then how does not matter.
+    /// Stores the log of one of the worker's own attempts. The attempt may have ended, with any result.
     pub(super) fn keep_log(&mut self, actor: &Actor, id: JobId, epoch: Epoch, log: &[u8]) -> Result<Reply, Refusal> {
         let job = self.job(id)?;
         let Some(attempt) = job.attempts.iter().find(|attempt| attempt.epoch == epoch) else {

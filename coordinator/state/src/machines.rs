@@ -1,6 +1,6 @@
-//! Items that are machines, which may run: by what each is found, how it is backed up, and how far its record of changes is trusted.
+//! Items that are VMs, which may be running: how each is found, how it is backed up, and whether its dirty bitmap is trusted.
 //!
-//! A machine's item has a row beside its own, so rows of items are as they always were. The machine is found by its UUID, wherever it runs.
+//! VM settings have their own table, so the format of item rows is unchanged. A VM is found by its UUID, wherever it runs.
 
 use serde::{Deserialize, Serialize};
 use tresor_vocabulary::ids::{ItemId, MachineId, VaultId};
@@ -14,27 +14,25 @@ use super::texts::{check_count, check_label, check_path};
 use super::{ITEMS_MAX, State, is_outside};
 use crate::work::GroupBackupJob;
 
-/// Mount points of a machine that can be named.
 const MOUNTS_MAX: usize = 64;
-/// Longest time for a hook, milliseconds. Applications wait meanwhile.
+/// The longest hook timeout, milliseconds. Applications wait meanwhile.
 const HOOK_MS_MAX: u32 = 10 * 60 * 1000;
-/// Longest row of backups that read changes alone.
+/// The longest series of incremental backups between full reads.
 const READ_ALL_MAX: u32 = 10_000;
 
-/// One of so many backups reads all disks in full, where nobody says otherwise.
+/// By default, one in this many backups reads all disks in full.
 pub const READ_ALL_EVERY: u32 = 30;
 
-/// By what a machine is found.
+/// How a VM is located.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MachineAt {
-    /// By its UUID, which it keeps when it moves.
+    /// By its UUID, which survives migration.
     Libvirt(MachineId),
     /// By the QMP socket of its QEMU, on the item's host.
     Qmp(String),
 }
 
 impl MachineAt {
-    /// The UUID, if that is how it is found.
     pub fn id(&self) -> Option<MachineId> {
         match self {
             Self::Libvirt(id) => Some(*id),
@@ -43,22 +41,19 @@ impl MachineAt {
     }
 }
 
-/// How a guest is held while its backup begins.
+/// How a guest is quiesced while its backup starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
     /// Its file systems are frozen.
     Freeze,
-    /// The machine stands still.
+    /// The VM is paused.
     Suspend,
-    /// It is not.
     Nothing,
 }
 
 impl Hold {
-    /// All ways.
     pub const ALL: [Self; 3] = [Self::Freeze, Self::Suspend, Self::Nothing];
 
-    /// Its word in messages.
     pub fn word(self) -> &'static str {
         match self {
             Self::Freeze => "agent",
@@ -68,34 +63,30 @@ impl Hold {
     }
 }
 
-/// A program on the worker's host that speaks to applications. The log has its name alone.
+/// A program on the worker's host that quiesces applications. The log stores only its name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hook {
-    /// Its name.
     pub name: String,
-    /// The backup goes on if it fails.
+    /// The backup continues if the hook fails.
     pub may_fail: bool,
-    /// How long it may take, milliseconds.
+    /// The timeout.
     pub limit_ms: u32,
 }
 
-/// How a machine is backed up.
+/// How a VM is backed up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineSpec {
-    /// Which.
     pub at: MachineAt,
-    /// How its guest is held.
     pub hold: Hold,
     /// The mount points to freeze; none: all.
     pub mounts: Vec<String>,
-    /// The hook, if there is one.
     pub hook: Option<Hook>,
-    /// One of so many backups reads all disks in full.
+    /// One in this many backups reads all disks in full.
     pub read_all_every: u32,
 }
 
 impl MachineSpec {
-    /// A machine of which nothing else is said: its file systems are frozen.
+    /// The default settings, which freeze all file systems.
     pub fn new(at: MachineAt) -> Self {
         Self {
             at,
@@ -107,19 +98,18 @@ impl MachineSpec {
     }
 }
 
-/// The row of an item that is a machine.
+/// The row of an item that is a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// How it is backed up.
     pub spec: MachineSpec,
-    /// Points since all disks were read in full. `u32::MAX`: nobody knows, and the next backup does it.
+    /// Points since all disks were read in full. `u32::MAX`: unknown, so the next backup reads in full.
     pub since_full: u32,
-    /// Since when the record of changes is not trusted: it had called something unchanged that was not.
+    /// When the dirty bitmap was found to have missed a change. It is untrusted since then.
     pub distrusted: Option<Time>,
 }
 
 impl Machine {
-    /// One whose record of changes nobody has checked yet.
+    /// A row whose dirty bitmap is not verified yet.
     pub(super) fn new(spec: &MachineSpec) -> Self {
         Self {
             spec: spec.clone(),
@@ -128,20 +118,18 @@ impl Machine {
         }
     }
 
-    /// Whether the next backup reads all disks in full to check the record of changes.
+    /// Whether the next backup reads all disks in full to verify the dirty bitmap.
     pub fn is_check_due(&self) -> bool {
         self.since_full.saturating_add(1) >= self.spec.read_all_every
     }
 }
 
-/// A machine that a person has unprotected: no rule protects it again.
+/// A VM that a user has unprotected. No rule protects it again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declined {
-    /// When.
     pub at: Time,
-    /// The item that it was, which may be forgotten by now.
+    /// The VM's former item, which may no longer exist.
     pub item: ItemId,
-    /// The item's vault.
     pub vault: VaultId,
 }
 
@@ -155,7 +143,7 @@ fn check_machine_spec(spec: &MachineSpec) -> Result<(), Refusal> {
     }
     if let Some(hook) = &spec.hook {
         check_label("machine.hook", &hook.name)?;
-        // ◆ It names a file in one folder of the worker's host. It is no way to another one.
+        // ◆ The name selects a file in one directory on the worker's host. It must not allow path traversal.
         if hook.name.contains('/') || hook.name.starts_with('.') {
             return Err(Refusal::invalid(
                 "machine.hook",
@@ -175,19 +163,18 @@ fn check_machine_spec(spec: &MachineSpec) -> Result<(), Refusal> {
 }
 
 impl State {
-    /// Items that are this machine, in any vault, those included of which only points are left.
+    /// This VM's items in all vaults, including unprotected ones that still have points.
     pub fn items_of_machine(&self, machine: MachineId) -> impl Iterator<Item = ItemId> + '_ {
         self.views.machine_items.get(&machine).into_iter().flatten().copied()
     }
 
-    /// The protected item that is this machine: the first, where several vaults have it.
+    /// This VM's protected item; the first one if several vaults protect it.
     pub fn protected_machine(&self, machine: MachineId) -> Option<ItemId> {
         let is_protected = |id: &ItemId| self.items.get(id).is_some_and(|item| item.protected);
         self.items_of_machine(machine).find(is_protected)
     }
 
-    /// Whether bitmaps of an item are of no use on a machine any more. ◆ Of an item that this cluster never had nothing is said: another cluster may back
-    /// up the same machine.
+    /// Whether an item's dirty bitmaps on a VM are obsolete. ◆ False for an item that this cluster never had: another cluster may back up the VM.
     pub fn may_forget_marks(&self, machine: MachineId, item: ItemId) -> bool {
         match self.items.get(&item) {
             Some(row) => {
@@ -198,7 +185,7 @@ impl State {
         }
     }
 
-    /// Checks that no other item protects the machine in the same vault, or, without `also`, in any.
+    /// Checks that no other item protects the VM in the same vault, or, without `also`, in any.
     fn check_machine(&self, id: ItemId, vault: VaultId, spec: &MachineSpec, also: bool) -> Result<(), Refusal> {
         check_machine_spec(spec)?;
         let others = spec
@@ -233,11 +220,11 @@ impl State {
         if let Some(uuid) = machine.at.id()
             && !is_outside(actor)
         {
-            // ◆ What a person has unprotected stays so until a person says otherwise, whatever the rules say.
+            // ◆ A VM that a user has unprotected stays so until a user protects it again, whatever the rules say.
             if self.declined.contains(&uuid) {
                 return Err(Refusal::held(format!("somebody has unprotected machine {uuid}")));
             }
-            // A person may have protected it in another vault since the leader looked.
+            // A user may have protected the VM in another vault since the leader proposed this.
             if let Some(item) = self.protected_machine(uuid) {
                 return Err(Refusal::exists("item", item));
             }
@@ -249,7 +236,7 @@ impl State {
         Ok(reply)
     }
 
-    /// Changes an item as a whole, and has it be a machine from here on. Its record of changes is trusted again once it was checked.
+    /// Replaces an item's spec, and binds the item to a VM. An untrusted dirty bitmap is trusted again after a full read has verified it.
     pub(super) fn set_machine(
         &mut self,
         index: u64,
@@ -277,7 +264,7 @@ impl State {
         Ok(reply)
     }
 
-    /// Remembers that somebody does not want a machine protected whose files an item has.
+    /// Excludes a VM from automatic protection; `item` covers its disk files.
     pub(super) fn decline_files(&mut self, machine: MachineId, item: ItemId) -> Result<Reply, Refusal> {
         let vault = self.items.known("item", &item)?.spec.vault;
         self.decline(machine, item, vault);
@@ -285,11 +272,11 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Remembers that somebody does not want a machine protected.
+    /// Excludes a VM from automatic protection.
     pub(super) fn decline(&mut self, machine: MachineId, item: ItemId, vault: VaultId) {
         let at = self.clock.now;
         self.declined.insert(machine, Declined { at, item, vault });
-        // Of machines that are long gone the oldest are forgotten.
+        // Bound the table by evicting the oldest row, whose VM is probably long gone.
         if self.declined.len() as u64 > ITEMS_MAX {
             let oldest = self.declined.iter().map(|(uuid, row)| (row.at, *uuid)).min();
             if let Some((_, oldest)) = oldest {
@@ -298,7 +285,7 @@ impl State {
         }
     }
 
-    /// Sets the row of an item that is a machine, or takes it away if there is one, and keeps the views in step.
+    /// Sets or removes an item's VM row, and updates the indexes.
     pub(super) fn put_machine(&mut self, id: ItemId, row: Option<Machine>) {
         self.place_anew(id, |state| {
             if let Some(before) = state.machines.remove(&id) {
@@ -311,7 +298,7 @@ impl State {
         });
     }
 
-    /// Takes an item that is no longer protected out of a job of several machines. A job that runs goes on with it; one that is for this item alone is cancelled.
+    /// Removes an unprotected item from a queued group job. A running group job keeps it, and a job for this item alone is cancelled.
     pub(super) fn leave_job(&mut self, item: ItemId) -> Result<(), Refusal> {
         let Some(id) = self.open_backup(item) else {
             return Ok(());
@@ -331,7 +318,6 @@ impl State {
         }
     }
 
-    /// Checks what must hold of machines.
     pub(super) fn check_machines(&self) -> Result<(), String> {
         match self.machines.iter().find(|(id, _)| !self.items.contains(id)) {
             Some((id, _)) => Err(format!("item {id} is a machine, and gone")),

@@ -10,7 +10,7 @@ use super::rows::{Member, Worker};
 use super::texts::{LONG_LINE_MAX, check_count, check_label, check_labels, check_line, check_long_line};
 use super::{NODES_MAX, State};
 
-/// What there are at most [`NODES_MAX`] of.
+/// The name of [`NODES_MAX`] in refusals.
 const NODES: &str = "nodes, removed ones included";
 const STORES_MAX: usize = 64;
 
@@ -62,7 +62,7 @@ impl State {
         Ok(Reply::Made(self.enter_member(index, spec).0))
     }
 
-    /// Enters a coordinator that was checked; returns its number.
+    /// Inserts a validated coordinator, and returns its id.
     pub(super) fn enter_member(&mut self, index: u64, spec: &MemberSpec) -> MemberId {
         let id = spec.number(index);
         let row = Member {
@@ -75,7 +75,7 @@ impl State {
         id
     }
 
-    /// Whether a node joined this cluster, and not the lost one that it was founded again from. The clock never goes back.
+    /// Whether a node joined this cluster, and not the lost one that it was recovered from. The clock never goes back.
     fn is_of_this_cluster(&self, joined: Time) -> bool {
         self.cluster().is_none_or(|cluster| joined >= cluster.created)
     }

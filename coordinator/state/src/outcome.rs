@@ -15,82 +15,68 @@ use super::groups::MachinesDone;
 use super::stores::StoreSpec;
 use super::sweeps::{Adoption, Swept};
 
-/// The end of a good attempt.
+/// The report of a successful attempt.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Completion {
-    /// The job.
     pub job: JobId,
-    /// The lease.
     pub epoch: Epoch,
-    /// Its session.
     pub session: SessionId,
-    /// What was made.
     pub outcome: Outcome,
 }
 
-/// What a good attempt leaves.
+/// The result of a successful attempt.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
     /// A point whose manifest and all that it needs are durable.
     Backup(CommittedPoint),
-    /// Nothing but numbers.
+    /// A result with only counters.
     Done {
-        /// What it took.
         counts: Counts,
     },
     /// What a verify found.
     Verified {
-        /// What it took.
         counts: Counts,
-        /// Points that are harmed.
+        /// The corrupt points.
         harmed: Vec<PointId>,
-        /// Things that are wrong, those that harm no point among them.
+        /// The number of verify errors, including those that affect no point.
         findings: u64,
-        /// Whether `harmed` names all that are: then what is not named is not harmed, as far as was looked.
+        /// Whether `harmed` is complete. If so, every other checked point is intact.
         is_all: bool,
     },
-    /// The vault is made, or claimed for this cluster.
+    /// The vault was created, or claimed for this cluster.
     Claimed(VaultClaim),
     /// What a verify found, and where.
     Examined(Examination),
-    /// The vault is claimed for this cluster, and its newest catalogue tells of damage.
+    /// The vault is claimed for this cluster, and its newest catalogue records damage.
     TakenOver {
-        /// The claim.
         claim: VaultClaim,
-        /// Where.
         damage: Damage,
     },
-    /// Points of items that are machines.
+    /// Points of items that are VMs.
     Machines(MachinesDone),
-    /// A part of a cycle is done.
+    /// A part of a garbage collection run is done.
     Swept(Swept),
-    /// The vault is claimed for this cluster, and its newest catalogue names a list of packs.
+    /// The vault is claimed for this cluster, and its newest catalogue names a pack list.
     Adopted(Adoption),
-    /// As the outcome in it, of a vault with several stores.
+    /// Wraps the outcome of a job that uploaded packs to a vault with several stores.
     Placed {
-        /// That of a job which puts packs.
         outcome: Box<Outcome>,
-        /// Where they are.
         placed: Placed,
     },
-    /// As the outcome in it, of a vault whose newest catalogue names other stores.
+    /// Wraps the outcome of a claim, if the vault's newest catalogue names other stores.
     Inherited {
-        /// That of a claim.
         outcome: Box<Outcome>,
-        /// The other stores.
         stores: Vec<StoreSpec>,
     },
     /// A copy job is done.
     Copied {
-        /// What it took.
         counts: Counts,
-        /// How far the store is.
         copied: Copied,
     },
 }
 
 impl Outcome {
-    /// The form of entries that knows it.
+    /// The oldest log version that supports this outcome.
     pub(super) fn form(&self) -> u16 {
         match self {
             Self::Backup(_) | Self::Done { .. } | Self::Verified { .. } | Self::Claimed(_) => 1,
@@ -101,7 +87,7 @@ impl Outcome {
         }
     }
 
-    /// The outcome as one of a vault with one store, where the packs are, and which other stores the vault has.
+    /// Splits into the inner outcome, the placement of its packs, and the vault's other stores.
     pub(super) fn parts(&self) -> (&Self, Option<&Placed>, &[StoreSpec]) {
         match self {
             Self::Placed { outcome, placed } => (outcome, Some(placed), &[]),
@@ -110,7 +96,7 @@ impl Outcome {
         }
     }
 
-    /// The same in the first form, which does not say where damage is.
+    /// Converts to log version 1, which does not locate damage.
     #[must_use]
     pub fn in_first_form(self) -> Self {
         match self {
@@ -129,47 +115,42 @@ impl Outcome {
 /// What a verify found.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Examination {
-    /// What it took.
     pub counts: Counts,
-    /// Points that are harmed.
+    /// The corrupt points.
     pub harmed: Vec<PointId>,
-    /// Things that are wrong, those that harm no point among them.
+    /// The number of verify errors, including those that affect no point.
     pub findings: u64,
-    /// Whether `harmed` names all that are: then what is not named is not harmed, as far as was looked.
+    /// Whether `harmed` is complete. If so, every other checked point is intact.
     pub is_all: bool,
-    /// Where damage is in packs.
+    /// The damaged ranges of packs.
     pub damage: Damage,
-    /// Whether `damage` is all there is in what was looked at.
+    /// Whether `damage` is complete for the checked data.
     pub damage_is_all: bool,
 }
 
-/// A point about to count.
+/// A point that is about to commit.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CommittedPoint {
-    /// The point.
     pub point: PointId,
     /// When its disks were read.
     pub time: Time,
     /// BLAKE3 of its manifest.
     pub manifest: [u8; 32],
-    /// How consistent.
     pub consistency: Consistency,
-    /// Slots of the index whose answers it rests on, a bit each; empty: none but the worker's own.
+    /// A bitmap of the index slots whose answers the point relies on; empty if it used only the worker's own index.
     pub slots: Vec<u8>,
-    /// The version of the slot map that those answers stand on.
+    /// The slot map version under which those answers were given.
     pub slot_map: u64,
-    /// Slots that did not take what the session inserted, a bit each: they lack entries that the store has.
+    /// A bitmap of the slots that missed the session's inserts, and so lack entries that the store has.
     pub slots_missing: Vec<u8>,
-    /// The newest findings of the vault that the session has looked at.
+    /// The vault's newest damage report that the session has checked.
     pub findings_seen: u64,
-    /// What it took.
     pub counts: Counts,
 }
 
-/// A claim on a vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VaultClaim {
-    /// Its rank.
+    /// The claim's rank.
     pub n: u64,
     /// The cluster id that was drawn with it.
     pub cluster: u64,
@@ -177,13 +158,10 @@ pub struct VaultClaim {
     pub header: [u8; 32],
 }
 
-/// Why an attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// What helps.
     pub kind: failure::Kind,
-    /// What failed, for people.
     pub message: String,
-    /// What to do, for people; may be empty.
+    /// What the user can do; may be empty.
     pub hint: String,
 }

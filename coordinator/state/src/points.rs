@@ -1,4 +1,4 @@
-//! Recovery points: held, hidden, shown again and given up. `leases` makes a new point count, and `adopt` takes over older ones.
+//! Recovery points: legal hold, soft delete, undelete and giving up. `leases` commits new points, and `adopt` adopts existing ones.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::rows::Point;
 use super::texts::{check_batch, check_label};
 use super::{GIVEN_UP_MAX, State};
 
-/// How long a hidden point can be shown again, milliseconds: seven days, so that a weekend passes before a mistake is final.
+/// The undelete period, milliseconds: seven days, so that a weekend passes before a mistake is final.
 pub const UNDO_MS: i64 = 7 * 24 * 3600 * 1000;
 
 impl State {
@@ -68,14 +68,14 @@ impl State {
             }
         }
         let mut changed = 0;
-        // This happens once for each item. The point stays the newest visible one, because retention skips it.
+        // Look up each item's newest visible point once. It stays the newest, because retention skips it.
         let mut newest = BTreeMap::new();
         for &id in points {
             let Some(point) = self.points.get(&id).filter(|point| point.hidden.is_none()) else {
                 continue;
             };
             let item = point.item;
-            // This was decided from an older state, so check it again. Somebody may have held, kept or removed the point in between.
+            // The proposer saw an older state, so check again. A user may have held, kept or removed the point since.
             let kept = point.held.is_some() || point.keep_until.is_some_and(|until| until > now);
             if by_retention && kept {
                 continue;
@@ -111,7 +111,7 @@ impl State {
                 continue;
             };
             let waited = point.hidden.is_some_and(|hidden| now.since(hidden) >= UNDO_MS);
-            // ◆ A pinned point may be hidden but never given up, because a session reads it or makes its child.
+            // ◆ A pinned point may be soft-deleted but never given up, because a session reads it or uses it as a parent.
             let is_pinned = self.is_pinned(id) && holds(Rule::Pin);
             if !waited || point.held.is_some() || is_pinned {
                 continue;

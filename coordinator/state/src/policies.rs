@@ -1,4 +1,4 @@
-//! Policies. Whoever proposed one has checked its contents. This module checks only names, versions and uses.
+//! Policies. The proposer has validated their contents. This module checks only names, versions and uses.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::rows::Policy;
 use super::texts::{LONG_LINE_MAX, check_count, check_line, check_long_line, check_name};
 use super::{State, VAULTS_MAX};
 
-/// Windows of a policy: one for each hour of a week.
+/// The most windows per policy: one for each hour of a week.
 const WINDOWS_MAX: usize = 168;
 
 fn check_policy(spec: &PolicySpec) -> Result<(), Refusal> {
@@ -26,7 +26,7 @@ fn check_policy(spec: &PolicySpec) -> Result<(), Refusal> {
 }
 
 impl State {
-    /// Since when occurrences of its schedule count for an item; none where it has no policy.
+    /// The time from which an item's scheduled backups count; `None` if it has no policy.
     pub fn due_since(&self, item: ItemId) -> Option<Time> {
         let item = self.items.get(&item)?;
         let policy = self.policies.get(&item.spec.policy?)?;
@@ -68,7 +68,7 @@ impl State {
             return Err(Refusal::exists("policy", &spec.name));
         }
         let before = policy.spec.name.clone();
-        // Scheduled times before the new schedule was set were never missed. The policy remembers that moment, because it may have a hundred thousand items.
+        // Times before a schedule change are not missed backups. The policy stores the change's time, because it may have a hundred thousand items.
         let as_before = policy.spec.schedule == spec.schedule && policy.spec.zone == spec.zone;
         let since = if as_before { policy.since } else { self.clock.now };
         self.views.policy_names.remove(&before);

@@ -1,5 +1,4 @@
-//! Jobs that wait, sorted as placement asks for them, and how many run: a choice for a worker looks at the first of each kind, not at all of
-//! a hundred thousand.
+//! Indexes queued jobs for placement, and counts running ones. Placement examines the first job of each kind, not a hundred thousand.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +14,7 @@ use super::machines::Machine;
 use super::rows::{Item, Job, JobState};
 use super::table::Table;
 
-/// Where a job can be done.
+/// Where a job can run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
     Anywhere,
@@ -23,29 +22,29 @@ pub enum Place {
     Host(String),
     /// By the worker of this name.
     Worker(String),
-    /// Where this machine is now.
+    /// Wherever this VM is now.
     Machine(MachineId),
 }
 
-/// What placement asks of a job besides its place: a worker that may have one job of a place and kind may have every one of them.
+/// A job's other placement constraints. A worker that may run one job of a place and kind may run all of them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Kind {
-    /// The greatest first.
+    /// Most urgent first.
     pub urgency: Reverse<Urgency>,
     pub vault: VaultId,
     /// The policy of the item that is backed up.
     pub policy: Option<PolicyId>,
-    /// Whether the policy's windows hold for it.
+    /// Whether the policy's windows apply.
     pub is_scheduled: bool,
-    /// What the worker's labels must be.
+    /// Labels that the worker must have.
     pub labels: BTreeMap<String, String>,
-    /// Whether it needs no permit (`Work::is_apart`).
+    /// Whether the job is detached, and so needs no permit (`Work::is_apart`).
     pub is_apart: bool,
-    /// ◆ A store that no worker reaches keeps only its own jobs waiting.
+    /// ◆ A store that no worker can reach blocks only its own jobs.
     pub reach: Reach,
 }
 
-/// Jobs of one kind, those that may begin first first.
+/// Jobs of one kind, ordered by earliest start time.
 type Line = BTreeSet<(Time, JobId)>;
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -55,14 +54,14 @@ pub(super) struct Queue {
     running_under: BTreeMap<Option<PolicyId>, u64>,
 }
 
-/// What the place of a job follows from.
+/// The tables that determine a job's placement.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Needs<'s> {
     pub(super) items: &'s Table<ItemId, Item>,
     pub(super) machines: &'s Table<ItemId, Machine>,
 }
 
-/// [`Needs`] of a state, of which other fields may be borrowed.
+/// Builds [`Needs`] by field, so that the state's other fields can still be borrowed.
 macro_rules! needs {
     ($state:expr) => {
         $crate::queue::Needs {
@@ -84,7 +83,7 @@ fn place_and_kind(job: &Job, needs: Needs<'_>) -> (Place, Kind) {
         reach: job.spec.work.reach(),
     };
     let place = match (job.spec.work.items().first(), job.spec.work.host()) {
-        // Several machines of one job were on one host when it was made. Where they have parted since, it goes to the first.
+        // A group job's VMs were on one host at its creation. If some have migrated since, the job follows the first.
         (Some(item), _) => match needs.items.get(item).map(|row| (&row.spec, needs.machines.get(item))) {
             Some((spec, machine)) => {
                 kind.policy = spec.policy;
@@ -97,7 +96,7 @@ fn place_and_kind(job: &Job, needs: Needs<'_>) -> (Place, Kind) {
             }
             None => Place::Anywhere,
         },
-        // Its name alone: files of a restore belong on the one machine that was named.
+        // Match only the worker's name: restored files belong on the one host that was named.
         (None, Some(host)) => Place::Worker(host.to_owned()),
         (None, None) => Place::Anywhere,
     };
@@ -105,7 +104,7 @@ fn place_and_kind(job: &Job, needs: Needs<'_>) -> (Place, Kind) {
 }
 
 impl Queue {
-    /// What the job needs is as it was when the job came.
+    /// `needs` must be the same as when the job was indexed.
     pub(super) fn note(&mut self, change: Change, id: JobId, job: &Job, needs: Needs<'_>) {
         match job.state {
             JobState::Queued { not_before } => {
@@ -127,7 +126,7 @@ impl Queue {
 }
 
 impl State {
-    /// Machines for which a job waits.
+    /// VMs that have a queued job.
     pub fn awaited_machines(&self) -> impl Iterator<Item = MachineId> + '_ {
         let from = Place::Machine(MachineId([0; 16]));
         let places = self.views.queue.waiting.range(from..);
@@ -137,7 +136,7 @@ impl State {
         })
     }
 
-    /// Jobs that wait for a worker at a place, by kind, the most urgent kinds first; of each kind by the time at which they may begin.
+    /// The queued jobs for a place, by kind with the most urgent first, and within a kind by earliest start time.
     pub fn waiting_at(&self, place: &Place) -> impl Iterator<Item = (&Kind, impl Iterator<Item = (Time, JobId)>)> {
         let kinds = self.views.queue.waiting.get(place);
         kinds
@@ -146,17 +145,16 @@ impl State {
             .map(|(kind, line)| (kind, line.iter().copied()))
     }
 
-    /// How many jobs of a vault run.
     pub fn running_in(&self, vault: VaultId) -> u64 {
         self.views.queue.running_in.get(&vault).copied().unwrap_or(0)
     }
 
-    /// How many backups of items with this policy run; with none, also everything that is no backup.
+    /// The number of running backups under this policy. `None` also counts all jobs that are not backups.
     pub fn running_under(&self, policy: Option<PolicyId>) -> u64 {
         self.views.queue.running_under.get(&policy).copied().unwrap_or(0)
     }
 
-    /// Sets an item and keeps the views in step.
+    /// Sets an item and updates the indexes.
     pub(super) fn set_item(&mut self, id: ItemId, item: Item) {
         self.place_anew(id, |state| {
             if let Some(before) = state.items.get(&id) {
@@ -167,7 +165,7 @@ impl State {
         });
     }
 
-    /// Changes what an item is, and where its open backup waits.
+    /// Applies `change` to an item, and re-indexes its open backup in the queue.
     pub(super) fn place_anew(&mut self, id: ItemId, change: impl FnOnce(&mut Self)) {
         let job = self.open_backup(id);
         let job = job.and_then(|job| Some((job, self.jobs.get(&job)?.clone())));

@@ -1,17 +1,17 @@
-//! Makes a new cluster from the remains of a lost one.
+//! Disaster recovery of the control plane: builds a new cluster from the salvaged rows of a lost one.
 //!
-//! The remains may be old, and lack entries that the lost cluster acknowledged later. So the new cluster trusts nothing
+//! The rows may be old, and lack entries that the lost cluster acknowledged later. So the new cluster trusts nothing
 //! that a later entry may have changed:
 //!
-//! - It has another identity, another authority and other coordinators, so nobody can mistake one for the other.
-//! - It claims every vault again, above all existing claims. Nobody works in a vault before that. Then the store
-//!   refuses whoever still writes for the lost cluster, and unknown points in the vault are found again.
-//! - Waiting and running jobs have ended, because their workers do not answer to this cluster.
+//! - It has a new id, a new CA and new coordinators, so nobody can mistake one cluster for the other.
+//! - It claims every vault again, above all existing claims, before any other job runs there. The claim fences
+//!   remaining writers of the lost cluster, and unknown points in the vault are rediscovered.
+//! - Queued and running jobs are ended, because their workers do not report to this cluster.
 //! - Tokens and workers are refused, because one of them may have been removed since. They get new tokens, and join again.
-//! - Nothing expires until a person has looked, because a point may have been held since.
+//! - Nothing expires until a user confirms, because a point may have been put under legal hold since.
 //! - Numbers continue [far above](GAP) the highest known one.
 //!
-//! This is not a log entry. It changes rows before there is a log, and nobody can ask a running cluster for it.
+//! This is not a log entry. It changes rows before there is a log, and a running cluster does not offer it.
 
 use std::collections::BTreeSet;
 
@@ -30,52 +30,49 @@ use super::rows::{Cluster, JobState, Point, VaultState};
 use super::texts::{check_blob, check_label, shortened};
 use super::{FIRST_FORM, State};
 
-/// How far above the newest entry that is known the log goes on: jobs, workers and coordinators have numbers of the log, and what the lost cluster numbered
-/// later is not to be mistaken for something else. Some days of a large cluster.
+/// How far the new log starts above the newest known index: some days of a large cluster. Jobs, workers and coordinators
+/// are numbered by log index, and new ids must not collide with those that the lost cluster assigned later.
 pub(super) const GAP: u64 = 1 << 20;
 
-/// Stands where the step of a clock would stand that stopped every expiry (`expiry_stopped` of the marks): no clock steps as far.
+/// The sentinel in `expiry_stopped` after a cluster recovery. No real clock step is this large.
 pub const FOUNDED_AGAIN: i64 = i64::MAX;
 
-/// How a cluster begins again.
+/// The parameters of a cluster recovery.
 #[derive(Debug, Clone)]
 pub struct Refounding {
-    /// Drawn; in every certificate.
+    /// The new random cluster id, which is in every certificate.
     pub cluster: [u8; 16],
-    /// For people; none: as it was.
+    /// `None` keeps the old name.
     pub name: Option<String>,
-    /// The new authority's certificate, DER.
+    /// The new CA certificate, DER.
     pub ca_certificate: Vec<u8>,
-    /// The new authority's key, wrapped by the cluster key.
+    /// The new CA key, wrapped by the cluster key.
     pub ca_key: Vec<u8>,
-    /// The only coordinator. It gets a number of the log.
+    /// The only coordinator. Its id is a log index.
     pub member: MemberSpec,
     /// The first administrator's token.
     pub admin: Option<ApiTokenSpec>,
     /// The wall clock.
     pub now: Time,
-    /// What it begins from, for the audit trail.
+    /// The source of the rows, for the audit trail.
     pub from: String,
 }
 
-/// What begins again.
+/// The result of a cluster recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refounded {
-    /// The index of the log that the rows are of. The first entry comes after it.
+    /// The log index of the recovered rows. The first entry comes after it.
     pub index: u64,
-    /// The coordinator's number.
     pub member: MemberId,
     /// Vaults that are to be claimed.
     pub vaults: u64,
-    /// Jobs that waited or ran.
+    /// The number of open jobs that were cancelled.
     pub jobs: u64,
 }
 
 impl State {
-    /// Makes the state of a cluster that begins again of these rows, in which everything up to `applied` is.
-    ///
-    /// # Errors
-    /// `Refusal`: for names that cannot be, or rows that contradict themselves. Then the state is of no use.
+    /// Turns these rows, which include all entries up to `applied`, into the state of a recovered cluster.
+    /// Refuses invalid names and inconsistent rows. After a refusal, the state must be discarded.
     pub fn refound(&mut self, applied: u64, refounding: &Refounding) -> Result<Refounded, Refusal> {
         self.check_refounding(refounding)?;
         let index = applied.max(self.clock.applied).saturating_add(GAP);
@@ -83,10 +80,10 @@ impl State {
         self.rename_doubles();
         self.views = Views::of(self);
         self.clock.applied = index;
-        // This is later than every moment of the lost cluster, so it shows which nodes joined which of the two.
+        // This is later than every time in the lost cluster, so a node's join time shows which cluster it joined.
         let now = Time(self.clock.now.0.saturating_add(1)).max(refounding.now);
         self.clock.now = now;
-        // Hidden points can be shown again for the full time from now on, because nobody knows what happened to them since the rows were written.
+        // Soft-deleted points get the full undelete period again, because their history since the rows were written is unknown.
         self.points.change_all(|point| point.hidden = point.hidden.map(|_| now));
         self.clock.form = self.clock.form.max(FIRST_FORM);
         self.clock.expiry_stopped = Some(FOUNDED_AGAIN);
@@ -97,7 +94,7 @@ impl State {
         let jobs = self.end_jobs_of_lost();
         self.drop_sweeps_of_lost();
         self.drop_stores_of_lost();
-        // They are on the disk of the old coordinator, and are not copied.
+        // Job logs are on the old coordinator's disk, and are not copied.
         self.logs = Logs::default();
         self.forget_nodes_before_lost();
         self.refuse_nodes_of_lost();
@@ -128,7 +125,7 @@ impl State {
         })
     }
 
-    /// Says which cluster these rows are of, where they do not say so themselves, as those of catalogues.
+    /// Sets the cluster's id and name, for rows that lack them, such as those from catalogues.
     pub fn call(&mut self, cluster: [u8; 16], name: &str) {
         let row = Cluster {
             id: cluster,
@@ -160,7 +157,7 @@ impl State {
         check_blob("ca_key", &refounding.ca_key)
     }
 
-    /// Rows whose other rows are missing, as where not all of a catalogue fitted. Points of an item that is not known are found again in their vault.
+    /// Drops rows with dangling references, as from a truncated catalogue. Points of an unknown item are rediscovered in their vault.
     fn drop_what_hangs(&mut self) {
         let (vaults, policies) = (&self.vaults, &self.policies);
         self.items.retain(|_, item| vaults.contains(&item.spec.vault));
@@ -183,7 +180,7 @@ impl State {
             .retain(|_, rule| vaults.contains(&rule.spec.vault) && policies.contains(&rule.spec.policy));
     }
 
-    /// Names that two catalogues give to different things: they were told at different times. The newer keeps its name.
+    /// Resolves name conflicts between catalogues that were written at different times. The newer object keeps its name.
     fn rename_doubles(&mut self) {
         let policies = self.policies.iter().map(|(id, row)| (row.version, *id));
         let mut taken = BTreeSet::new();
@@ -199,10 +196,10 @@ impl State {
         }
     }
 
-    /// Ends what waited or ran. No session stays open.
+    /// Cancels queued and running jobs, and closes all sessions.
     ///
-    /// ◆ What is done apart waits instead, and keeps its point: its process goes on, and a machine may run on it. The next attempt finds the process, when its worker has
-    /// joined again.
+    /// ◆ A detached job is requeued instead, and keeps its point: its process survives, and a VM may run on it.
+    /// The next attempt finds the process after its worker has rejoined.
     fn end_jobs_of_lost(&mut self) -> u64 {
         let now = self.clock.now;
         let pins: Vec<PointId> = self
@@ -242,8 +239,8 @@ impl State {
         ended
     }
 
-    /// Nodes of the cluster before the lost one, if there was one, are forgotten: what they did is long ended. Those of the lost one stay, because its jobs
-    /// name them, and count against no bound of this one.
+    /// Forgets the nodes of any cluster before the lost one, whose jobs ended long ago. The lost cluster's nodes stay,
+    /// because its jobs name them, and count against no bound of this one.
     fn forget_nodes_before_lost(&mut self) {
         let Some(begin) = self.cluster().map(|cluster| cluster.created) else {
             return;
@@ -252,7 +249,7 @@ impl State {
         self.members.retain(|_, row| row.joined >= begin);
     }
 
-    /// Nodes of the lost cluster have certificates of its authority. Their names are free, so that they join anew as who they were: items name hosts.
+    /// Removes the lost cluster's nodes, whose certificates are from its CA. This frees their names for rejoining, because items name hosts.
     fn refuse_nodes_of_lost(&mut self) {
         self.workers.change_all(|worker| {
             worker.removed = true;
@@ -261,10 +258,10 @@ impl State {
         self.views.worker_names.clear();
         self.members.change_all(|member| member.removed = true);
         self.certificates.clear();
-        // Slots of the index belonged to lives of those workers.
+        // Index slots belonged to incarnations of those workers.
         self.slots.clear();
         self.clock.slot_map = 0;
-        // Nobody repeats a request of the lost cluster here.
+        // No client retries a request of the lost cluster here.
         self.answers.clear();
         self.views.answers.clear();
     }
@@ -282,7 +279,7 @@ impl State {
         self.enter_member(index, &refounding.member)
     }
 
-    /// Queues a claim for every vault that is not being forgotten. Their numbers end at `index`: all of them lie in the gap.
+    /// Queues a claim job for every vault that is not being removed. The job ids count down from `index`, so all lie in the gap.
     fn claim_vaults_anew(&mut self, index: u64) -> u64 {
         let now = self.clock.now;
         let vaults: Vec<VaultId> = self.vaults.iter().map(|(id, _)| *id).collect();
@@ -298,7 +295,7 @@ impl State {
                 continue;
             }
             vault.state = VaultState::Claiming;
-            // This also counts for a vault that was still to be made. The lost cluster may have made it since, and written to it.
+            // This includes a vault that was not created yet. The lost cluster may have created it since, and written to it.
             vault.spec.origin = VaultOrigin::TakeOver;
             self.queue(
                 index - claimed,
@@ -311,7 +308,7 @@ impl State {
     }
 }
 
-/// Makes another one of a name that is taken: as much of it as fits into 50 bytes, and the beginning of the id.
+/// Makes a taken name unique: truncates it and appends the start of the id, within 50 bytes.
 fn keep_apart(taken: &mut BTreeSet<String>, name: &mut String, id: &str) {
     if !taken.insert(name.clone()) {
         *name = format!("{}-{}", shortened(name, 41), shortened(id, 8));

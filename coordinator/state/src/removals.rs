@@ -1,10 +1,10 @@
-//! Whether a store can be taken out of its vault now. Whoever proposes that asks here first.
+//! Checks whether a store can be removed from its vault now. The proposer calls this first.
 //!
-//! ◆ Another store that does not answer may never come back, and what is damaged there may be whole in this one alone. So neither counts as a copy.
+//! ◆ An unreachable store may never return, and data that are damaged in another store may be intact only here. So neither counts as a copy.
 //!
-//! ◆ The log knows only what was put. So a store is taken out only after [`StoreTask::Check`](super::command::StoreTask::Check) has looked at the remaining ones, and only those that passed count.
+//! ◆ The log knows only what was uploaded. So a removal first runs `StoreTask::Check` on the remaining stores, and only those that pass count.
 //!
-//! The log itself asks less ([`State::check_loss`]): members of two versions have to agree about each entry.
+//! The log itself checks less ([`State::check_loss`]), because members of two versions must agree on each entry.
 
 use tresor_vocabulary::ids::{PointId, VaultId};
 
@@ -13,15 +13,12 @@ use super::reply::Refusal;
 use super::stores::{Store, Stores};
 
 impl State {
-    /// Points that go with a store if it is taken out: a batch of them.
-    ///
-    /// # Errors
-    /// Something would have too few copies without it. If the store `is_lost`, that is accepted.
+    /// Returns one batch of the points that removing a store gives up. Refuses if too few copies would remain, unless the store `is_lost`.
     pub fn check_removal(&self, id: VaultId, number: u16, is_lost: bool) -> Result<Vec<PointId>, Refusal> {
         self.check_removal_with(id, number, is_lost, &|_| true)
     }
 
-    /// As [`Self::check_removal`], if only those other stores count that `has_passed` their check.
+    /// Like [`Self::check_removal`], but counts only the other stores that pass `has_passed`.
     pub fn check_removal_with(
         &self,
         id: VaultId,
@@ -31,7 +28,7 @@ impl State {
     ) -> Result<Vec<PointId>, Refusal> {
         let (row, store) = self.store(id, number)?;
         if !store.stays() {
-            // ◆ Its objects are to be deleted already. But the job may have refused that, because the others have lost something since.
+            // ◆ The store is already marked for deletion. But the job may have refused to delete, because the others have lost something since.
             if !is_lost && store.heard.is_some() && !row.others(number).any(|(other, _)| has_passed(other)) {
                 return Err(Refusal::held(format!(
                     "no other store has passed a check, so store {} may have the last copy; take its removal back with `tresor vault store fill`, or say that it is lost",
@@ -48,7 +45,7 @@ impl State {
         Ok(points)
     }
 
-    /// The stores to check before one is taken out. None if that gives up no copy: no job has reached the store.
+    /// The stores to check before removing one. Empty if no job has ever reached that store, because it then holds no copy.
     pub fn stores_to_check(&self, id: VaultId, number: u16, is_lost: bool) -> Vec<u16> {
         let Some((row, _)) = self.store(id, number).ok().filter(|(_, store)| store.heard.is_some()) else {
             return Vec::new();
@@ -61,12 +58,12 @@ impl State {
         others.map(|(other, _)| *other).collect()
     }
 
-    /// Whether the log believes that a store can restore a point whole.
+    /// Whether the log believes that a store can restore a point completely.
     pub(crate) fn is_believed_in(&self, id: VaultId, number: u16, point: PointId) -> bool {
         self.points.get(&point).is_some_and(|row| !row.harmed) && self.restores(id, number, point)
     }
 
-    /// Checks that the others can do without a store, although some of them are away or damaged.
+    /// Checks that the other stores suffice, not counting unreachable or damaged ones.
     fn check_sound_others(
         &self,
         id: VaultId,
@@ -84,7 +81,7 @@ impl State {
             .others(number)
             .partition(|(other, store)| is_sound(store) && !expires(*other) && has_passed(*other));
         let least = usize::from(row.least).min(sound.len());
-        // What has no row of its own is in all stores that count.
+        // Data without a backlog row are in every store that is in sync.
         let is_needed = sound.is_empty()
             || self.has_beside(id, (number, store), &sound)
             || self.short_beside(id, number, (sound, least)).next().is_some();

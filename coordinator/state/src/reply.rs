@@ -4,22 +4,19 @@ use serde::{Deserialize, Serialize};
 use tresor_vocabulary::failure;
 use tresor_vocabulary::ids::{Epoch, ItemId, SessionId};
 
-/// An answer. It is stored under the change's idempotency key, so it is plain data.
+/// The reply to a command. It is cached under the idempotency key, so it is plain data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// Done.
     Done,
-    /// Made something, under this number.
+    /// The number of the created object.
     Made(u64),
-    /// The item: a new one, or the one that the machine had in this vault before.
+    /// A new item, or the one that the VM had in this vault before.
     Item(ItemId),
-    /// So many were changed; others did not have to be, or could not.
+    /// The number of objects changed. The others needed no change, or could not be changed.
     Changed(u64),
-    /// The job is the worker's.
     Leased {
-        /// The fence.
+        /// The fencing token.
         epoch: Epoch,
-        /// The session opened with it.
         session: SessionId,
     },
     /// Nothing was changed.
@@ -27,7 +24,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The refusal as an error.
+    /// Converts a refusal into an error.
     pub fn accepted(self) -> Result<Self, Refusal> {
         match self {
             Self::Refused(refusal) => Err(refusal),
@@ -49,13 +46,13 @@ pub enum Refusal {
     Exists {
         what: String,
         name: String,
-        /// Where, for people: ` in vault archive`; may be empty.
+        /// A suffix for the message, such as ` in vault archive`; may be empty.
         beside: String,
     },
-    /// It cannot be done as things are.
+    /// The current state does not allow the change.
     #[error("{0}")]
     Held(String),
-    /// The lease, the session or the version is not the present one.
+    /// The lease, session or version is stale.
     #[error("{0}")]
     Fenced(String),
     #[error("{field}: {rule}")]
@@ -64,8 +61,8 @@ pub enum Refusal {
     Denied(String),
     #[error("there are already {max} {what}, which is the most")]
     Full { what: String, max: u64 },
-    /// A slot whose answers a commit rests on was granted anew, or is nobody's any more. Nothing has ended by this: the session asks again whoever has the
-    /// slot now, and commits under the same lease.
+    /// A slot that a commit relies on was reassigned, or has no owner. The session repeats its lookups with the
+    /// new owner, and commits under the same lease.
     #[error("slot {slot} of the index has moved, so its ids must be looked up again")]
     Moved {
         /// The first such slot.
@@ -76,7 +73,6 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// What helps.
     pub fn kind(&self) -> failure::Kind {
         match self {
             Self::Missing { .. } => failure::Kind::Missing,
@@ -88,8 +84,8 @@ impl Refusal {
         }
     }
 
-    /// A refusal in words that belong to the log's meaning. The audit trail has them, so members of two versions must
-    /// write the same ones. The text for people may change with every version, and is never stored.
+    /// A stable code for the audit trail, so members of two versions must write the same text.
+    /// The message for users may change with every version, and is never stored.
     pub(super) fn code(&self) -> String {
         match self {
             Self::Missing { what, name } => format!("missing {what} {name}"),
@@ -122,7 +118,7 @@ impl Refusal {
         }
     }
 
-    /// Refuses one more where there are `max`.
+    /// Refuses an addition if `count` has reached `max`.
     pub(super) fn check_room(what: impl Into<String>, count: usize, max: u64) -> Result<(), Self> {
         if (count as u64) < max {
             return Ok(());

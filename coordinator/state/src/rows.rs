@@ -11,48 +11,48 @@ use super::reply::Reply;
 use super::subject::Subject;
 use crate::work::StoreJob;
 
-/// What a cluster is for life.
+/// A cluster's permanent identity.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
     /// In every certificate.
     pub id: [u8; 16],
     pub name: String,
-    /// The authority's certificate, DER.
+    /// The CA certificate, DER.
     pub ca_certificate: Vec<u8>,
-    /// The authority's key, wrapped by the cluster key.
+    /// The CA key, wrapped by the cluster key.
     pub ca_key: Vec<u8>,
     pub created: Time,
 }
 
-/// What changes with nearly every entry.
+/// The clock and counters, which change with nearly every entry.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Marks {
     pub applied: u64,
     /// The cluster's clock.
     pub now: Time,
-    /// Entries up to this form may be written.
+    /// Entries up to this log version may be written.
     pub form: u16,
-    /// By how much the leader's clock stepped, in milliseconds, if nobody has checked it yet. Until then nothing
-    /// expires. It is larger than any step ([`FOUNDED_AGAIN`](super::FOUNDED_AGAIN)) if the cluster was founded again.
+    /// The size of an unconfirmed step of the leader's clock, in milliseconds. Nothing expires while it is set.
+    /// After a cluster recovery it is larger than any step ([`FOUNDED_AGAIN`](super::FOUNDED_AGAIN)).
     pub expiry_stopped: Option<i64>,
     /// The newest grant of slots.
     pub slot_map: u64,
-    /// Always 0: it keeps the place of the fields behind it.
+    /// Always 0. It keeps later fields at their positions in the encoding.
     pub sweep_epoch: u64,
     /// The number of the next audit entry.
     pub audit_next: u64,
     /// The hash of the newest audit entry.
     pub audit_head: [u8; 32],
-    /// The number of the next remembered answer.
+    /// The number of the next cached reply.
     pub answers_next: u64,
-    /// The newest entry after which other vaults are claimed, or are there, than before.
+    /// The newest entry that changed the set of vaults, or their claims, stores, keys, pack lists or known damage.
     pub vaults: u64,
     /// The newest entry that removed a worker.
     pub removals: u64,
 }
 
 impl Marks {
-    /// Whether a person has yet to say that the clock is right. A cluster that began again expires nothing either, but trusts its clock.
+    /// Whether the clock awaits a user's confirmation. A recovered cluster expires nothing either, but trusts its clock.
     pub fn clock_is_doubted(&self) -> bool {
         self.expiry_stopped.is_some_and(|step| step != super::FOUNDED_AGAIN)
     }
@@ -65,21 +65,20 @@ pub struct Member {
     /// `host:port`.
     pub address: String,
     pub joined: Time,
-    /// Gone for good: its certificate is refused.
+    /// Removed permanently: its certificate is refused.
     pub removed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VaultState {
-    /// A worker has yet to make or claim it.
+    /// A worker has yet to create or claim it.
     Claiming,
     /// It is claimed for this cluster.
     Ready(VaultClaim),
-    /// It is being forgotten, in pieces: whoever leads repeats [`Command::RemoveVault`](super::command::Command::RemoveVault) until it is done.
+    /// It is being removed in batches: the leader repeats [`Command::RemoveVault`](super::command::Command::RemoveVault) until it is done.
     Removing,
-    /// Its data are being deleted, and nothing new begins in it. Somebody removes it when the job is done.
+    /// Its data are being deleted, and no new job starts in it. It is removed separately when the job is done.
     Deleting {
-        /// The claim that it had.
         claim: VaultClaim,
         /// Only its claims and its header are left in the store.
         is_empty: bool,
@@ -100,16 +99,15 @@ impl VaultState {
 pub struct Vault {
     pub spec: VaultSpec,
     pub state: VaultState,
-    /// Its newest findings: the log index that reported them; 0: none.
+    /// The log index of the newest damage report; 0: none.
     pub findings: u64,
-    /// When its newest catalogue was put, and the session that put it: it says what held when that began, at the least.
+    /// The upload time and session of the newest catalogue. It covers at least the state at that session's start.
     pub catalogue: Option<(Time, SessionId)>,
-    /// The log index of the newest change that a catalogue is to say: points came, went, were hidden, held or renamed.
+    /// The log index of the newest change that belongs in a catalogue, such as points being added, removed, soft-deleted, held or renamed.
     pub changed: u64,
-    /// The newest verify of the whole vault, at any level. [`Examined`](super::verify_results::Examined) has the results that
-    /// count.
+    /// The newest verify of the whole vault, at any level. [`Examined`](super::verify_results::Examined) has the authoritative results.
     pub verified: Option<Verified>,
-    /// All bytes put by finished jobs.
+    /// The total bytes that finished jobs uploaded.
     pub bytes_stored: u64,
     pub added: Time,
 }
@@ -123,7 +121,7 @@ pub struct Verified {
 }
 
 impl Vault {
-    /// Whether the log has its key. Only a vault of a home may lack it: then commands lend it.
+    /// Whether the log has the vault's key. Only a home's vault may lack it; then commands supply it.
     pub fn has_key(&self) -> bool {
         !self.spec.key.is_empty()
     }
@@ -138,7 +136,7 @@ impl Vault {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Policy {
     pub spec: PolicySpec,
-    /// The log index that set it: another one means another text.
+    /// The log index of the last change.
     pub version: u64,
     /// Since when the present schedule counts. Earlier times are never caught up, and spans of the schedule start here.
     pub since: Time,
@@ -151,11 +149,11 @@ pub struct FailedAt {
     pub job: JobId,
 }
 
-/// A protected machine.
+/// A protected VM or set of disks.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Item {
     pub spec: ItemSpec,
-    /// The log index that set it: another one means that somebody changed it.
+    /// The log index of the last change.
     pub version: u64,
     /// Whether it is backed up; else only its points are left.
     pub protected: bool,
@@ -172,7 +170,7 @@ pub struct Item {
 }
 
 impl Item {
-    /// One of which nothing is known but what it is.
+    /// An unprotected item without history.
     pub(super) fn new(spec: ItemSpec, version: u64, since: Time) -> Self {
         Self {
             spec,
@@ -192,20 +190,20 @@ pub struct Point {
     pub item: ItemId,
     /// When its disks were read.
     pub time: Time,
-    /// Until when it is to be kept whatever retention says.
+    /// The point is kept until then, regardless of retention.
     pub keep_until: Option<Time>,
     /// BLAKE3 of its manifest.
     pub manifest: [u8; 32],
     pub consistency: Consistency,
     pub hidden: Option<Time>,
-    /// Why it is held, if it is.
+    /// The reason for the legal hold, if there is one.
     pub held: Option<Box<str>>,
-    /// Damage was found that harms it.
+    /// The point is known to be corrupt.
     pub harmed: bool,
 }
 
 impl Point {
-    /// Whether it was removed, and only a hold keeps its data.
+    /// Whether the point is soft-deleted, and only a legal hold keeps its data.
     pub fn is_held_back(&self) -> bool {
         self.hidden.is_some() && self.held.is_some()
     }
@@ -222,7 +220,7 @@ pub struct GivenUp {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Attempt {
     pub worker: WorkerId,
-    /// The life of the worker that has it.
+    /// The worker incarnation that holds the lease.
     pub life: [u8; 16],
     pub epoch: Epoch,
     pub session: SessionId,
@@ -260,15 +258,13 @@ pub struct Job {
     pub state: JobState,
     /// The newest attempts, oldest first.
     pub attempts: Vec<Attempt>,
-    /// How many there were in all.
     pub attempts_made: u32,
-    /// Nobody wants it any more, and its attempt is to end.
     pub cancel_requested: bool,
-    /// Why it failed, where no attempt of it did.
+    /// A failure that belongs to no attempt.
     pub failure: Option<Failure>,
     pub ended: Option<Time>,
     pub counts: Counts,
-    /// Things that its verify found wrong, those that harm no point among them.
+    /// The number of verify errors, including those that affect no point.
     pub findings: u64,
 }
 
@@ -280,7 +276,7 @@ impl Job {
         }
     }
 
-    /// The vault and the store to which it copies; none: it is no copy job.
+    /// The destination vault and store, if this is a copy job.
     pub fn copies_to(&self) -> Option<(VaultId, u16)> {
         match self.spec.work {
             Work::Store(StoreJob {
@@ -296,26 +292,26 @@ impl Job {
 pub struct Worker {
     pub name: String,
     pub joined: Time,
-    /// The life that registered last; none: never.
+    /// The incarnation that registered last, if any.
     pub life: Option<[u8; 16]>,
     pub facts: WorkerFacts,
     /// Gets no new leases.
     pub drained: bool,
-    /// Gone for good: its certificate is refused.
+    /// Removed permanently: its certificate is refused.
     pub removed: bool,
-    /// The life that used the databases of its slots last, as its present life found them.
+    /// The incarnation that last used the slot databases, as the current one reported.
     pub kept_life: Option<[u8; 16]>,
 }
 
-/// An open session. One that has ended has no row: whatever it still sends is refused for ever, since its number is not used again.
+/// An open session. An ended one has no row, and its number is never reused, so all its later reports are refused.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Session {
     pub vault: VaultId,
     pub job: JobId,
     pub epoch: Epoch,
-    /// The number of the newest list of packs that counted when it opened; 0: there was none. Indexes with an older list do not answer it.
+    /// The number of the pack list in effect when the session opened; 0: none. Indexes with an older list do not answer the session.
     pub start_epoch: u64,
-    /// Points that stay meanwhile.
+    /// Points that cannot be given up while the session is open.
     pub pins: Vec<PointId>,
     pub writes: bool,
 }
@@ -323,7 +319,7 @@ pub struct Session {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slot {
     pub worker: WorkerId,
-    /// The life of the owner that it was granted to.
+    /// The owner's incarnation at the time of the grant.
     pub life: [u8; 16],
     /// The log index that granted it.
     pub owner_epoch: u64,
@@ -331,7 +327,7 @@ pub struct Slot {
     pub floor_epoch: u64,
     /// The first grant since which this worker has had the slot without a break. Its database was complete after every restart.
     pub since: u64,
-    /// A session that ended said that it lacks entries: it is granted again, to begin afresh.
+    /// A finished session reported that the slot lacks entries. The slot is granted again, and rebuilt.
     pub lacks: bool,
 }
 
@@ -354,7 +350,7 @@ pub struct Token {
     /// Hash of the secret.
     pub hash: [u8; 32],
     pub created: Time,
-    /// Until when it is good; none: until revoked.
+    /// `None`: valid until revoked.
     pub expires: Option<Time>,
     pub revoked: bool,
 }
@@ -372,7 +368,7 @@ pub struct Audited {
     pub hash: [u8; 32],
 }
 
-/// The answer to a change that may be sent again.
+/// The cached reply to a request that may be retried.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Answered {
     pub key: IdempotencyKey,
