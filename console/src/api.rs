@@ -1,6 +1,6 @@
-//! Calls to the cluster, with the rights of who looks.
+//! Calls to the cluster, with the signed-in user's permissions.
 //!
-//! Each call is repeated for a moment while nobody can answer: a new leader needs seconds. Changes have an idempotency key, so they happen once all the same.
+//! Calls are retried briefly while the cluster is unavailable, as an election takes seconds. Idempotency keys make changes apply only once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,44 +18,43 @@ use tresor_vocabulary::failure::Kind;
 use crate::frame::Home;
 use crate::reply::Trouble;
 
-/// The largest answer.
+/// Maximum response size, in bytes.
 const ANSWER_MAX: usize = 16 << 20;
-/// How long one try may take.
+/// The timeout of one attempt.
 const TRY: Duration = Duration::from_secs(10);
-/// How long one may take to say what a restore would do: a worker looks at its target, and reads recipes.
+/// The timeout of a restore preview, for which a worker inspects the target and reads recipes.
 const LOOK: Duration = Duration::from_secs(28);
-/// How long a person waits for a cluster that does not answer.
+/// How long to keep retrying while the cluster is unavailable.
 const PATIENCE: Duration = Duration::from_secs(6);
-/// Between two tries.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How the console reaches a cluster, or the node of a home.
+/// The console's connection to a cluster or a standalone node.
 ///
-/// Behind one that needs no tokens, everybody is its local user. So it is for [`Door::local`](crate::Door::local) alone.
+/// An upstream that needs no tokens treats every caller as its local user. So use it only with [`Door::local`](crate::Door::local).
 #[async_trait]
 pub trait Upstream: Send + Sync + 'static {
-    /// A channel to whoever answers now. It is asked for each call.
+    /// Returns a channel to the current endpoint. The console requests one for each call.
     fn channel(&self) -> Channel;
 
-    /// Nobody answered, or somebody who cannot help. `leader`: who can; empty if nobody knows.
+    /// Reports that the endpoint is unreachable or cannot serve the call. `leader` is the address to try next, or empty if unknown.
     fn lost(&self, leader: &str);
 
-    /// The home whose node answers; none for a cluster.
+    /// The standalone node's home; `None` for a cluster.
     fn home(&self) -> Option<Home> {
         None
     }
 
-    /// Opens a point, where this process reads files itself: a channel to the service `Files`, and what its calls show. None: a worker opens points.
+    /// Opens a point for in-process file reads. Returns a channel to the `Files` service and its credentials, or `None` if workers open points.
     async fn files(&self, _point: &str) -> Option<Result<(Channel, v1::FilesAccess), Status>> {
         None
     }
 }
 
-/// The cluster as somebody sees it.
+/// A cluster client that acts for one user.
 #[derive(Clone)]
 pub(crate) struct Api {
     upstream: Arc<dyn Upstream>,
-    /// None: the connection itself says who asks.
+    /// `None` if the connection itself authenticates the caller.
     token: Option<ApiToken>,
 }
 
@@ -82,7 +81,7 @@ impl Api {
         self.upstream.files(point).await
     }
 
-    /// For calls that are not written here.
+    /// The raw channel, for calls that have no wrapper here.
     pub(crate) fn channel(&self) -> (Channel, Bearer) {
         (self.upstream.channel(), Bearer(self.token.clone()))
     }
@@ -123,7 +122,7 @@ impl From<Status> for Trouble {
         }
         let message = status.message().to_owned();
         let Some(info) = ErrorInfo::of(&status) else {
-            // The connection broke, or a proxy answers.
+            // The connection broke, or the response came from a proxy.
             return Self::Away(message);
         };
         match info.kind() {

@@ -1,20 +1,17 @@
-//! The coordinator's gRPC services, for people, workers and other coordinators, and its metrics.
+//! The coordinator's gRPC services, for users, workers and other coordinators, and its metrics.
 //!
 //! - `Agent.ReportMachines` reports the VMs that a worker sees. The answer names obsolete bitmaps.
 //! - `Agent.Gather` is the barrier of a consistency group.
-//! - `Agent.Watch` streams the whole slot map from any coordinator. It ends with the worker's life, or after ten seconds without a leader.
-//!   Neighbouring slots of one grant are one run, so a thousand workers need some tens of kilobytes. A session that opens later is in the
-//!   next map.
+//! - `Agent.Watch` streams the whole slot map from any coordinator. It ends with the worker's incarnation, or after ten seconds without a leader.
+//!   Adjacent slots of one grant form one run, so a thousand workers need tens of kilobytes. A session that opens later is in the next map.
 //! - `Agent.IndexVaults` gives slot owners the keys of vaults.
 //! - `Agent.RenewSlots` asks for a new grant after a rebuild. The worker answers nothing about that vault meanwhile.
 //!
-//! The leader has a new item's disks inspected, and restores planned, through the call by which workers ask for work (`rpc/host_probe`).
+//! The leader sends disk inspections and restore previews to workers in the response to their lease poll (`rpc/host_probe`).
 //!
-//! If only a passphrase opens a vault, the command lends the node the key while it runs. The log never has this key, so later jobs wait for
-//! the next command.
+//! If only a passphrase opens a vault, a command lends the node the key while it runs. The log never has it, so later jobs wait for the next command.
 //!
-//! The leader counts items, points and waiting jobs between scrapes, in steps that hold the state for milliseconds. So a scrape's cost does
-//! not grow with the fleet.
+//! Between scrapes, the leader counts items, points and queued jobs in steps of milliseconds. So the cost of a scrape does not grow with the fleet.
 #![allow(missing_docs, reason = "inner crate")]
 
 pub mod rpc;

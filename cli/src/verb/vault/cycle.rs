@@ -1,7 +1,6 @@
-//! Begins a cycle, which frees space in a vault, and waits for its end.
+//! Starts a garbage collection (GC) run in a vault, and waits for it to end.
 //!
-//! The node of one command takes the next step of a cycle only when a command asks for it. So whoever waits here asks again and again, also after this
-//! process has become the node.
+//! A per-command node advances a run only on request. So the waiting command keeps polling, also after this process has become the node.
 
 use std::time::Duration;
 
@@ -18,28 +17,28 @@ use crate::screen::Watch;
 use crate::signals::{Interrupts, end_at_next};
 use crate::verb::job::{done, is_put_off, put_off_text};
 
-/// How often to look at a cycle of a node that runs for one command, and of others.
+/// Poll intervals for a per-command node and for a long-running one.
 const LOOK_CLOSELY: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_secs(1);
-/// If a paused cycle has no job for this long, it waits for a person. A node that runs for one command makes the next job at once.
+/// A paused run without a job for this long needs the operator to resume it. A per-command node queues the next job at once.
 const PAUSED: Duration = Duration::from_secs(10);
 /// The longest wait for the next attempt of a job.
 const LATE: SignedDuration = SignedDuration::from_secs(60);
 
-/// What `SweepVault` is asked to do.
+/// The action of a `SweepVault` request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// A cycle begins, and deletes at once.
+    /// Starts a run that deletes immediately.
     Now,
-    /// A cycle finds out what it could do.
+    /// Starts a dry run.
     Try,
     Pause,
     Resume,
-    /// What the cluster would do by itself now.
+    /// Runs the steps that are due now.
     Due,
-    /// The verify that the cluster would queue by itself now.
+    /// Queues the verify jobs that are due now.
     Verify,
-    /// Only the least age of data changes.
+    /// Changes only the minimum age of data.
     Nothing,
 }
 
@@ -57,23 +56,23 @@ impl Action {
     }
 }
 
-/// Why somebody waits for the end of a cycle.
+/// Why a command waits for a GC run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waits {
-    /// This command has begun it.
+    /// This command started the run.
     Begun,
-    /// The person wants that no cycle is left.
+    /// The user wants all pending runs finished.
     Asked,
-    /// The command has done its work, and does not wait for a job that is tried again later.
+    /// The command's main work is done, so it does not wait for a delayed retry.
     ByTheWay,
 }
 
-/// A vault whose cycles a command looks at.
+/// A vault whose GC runs a command polls.
 pub(super) struct Watched<'a> {
     app: &'a App,
     cluster: &'a Cluster,
     id: String,
-    /// For people.
+    /// The display name.
     pub(super) name: String,
     freed_before: u64,
 }
@@ -109,7 +108,7 @@ impl<'a> Watched<'a> {
         Ok(vault.sweep.is_some_and(|sweep| !sweep.step.is_empty()))
     }
 
-    /// Begins a cycle, and waits for its end. If one runs already, it waits for that one first: a vault has one at a time.
+    /// Starts a run and waits for it to end. A vault has one run at a time, so this first waits for any active run.
     pub(super) async fn run(&self, action: Action) -> Result<v1::Sweep, CliError> {
         loop {
             if self.runs().await? {
@@ -118,7 +117,7 @@ impl<'a> Watched<'a> {
                     "a cycle frees space in vault {name} already; waiting for its end"
                 ));
                 let ended = Box::pin(self.finish(Waits::Asked)).await;
-                // If that one has failed, this one may do better.
+                // A new run may succeed even if the earlier one failed.
                 if let Err(error) = ended
                     && (matches!(error, CliError::Interrupted) || self.runs().await?)
                 {
@@ -127,17 +126,14 @@ impl<'a> Watched<'a> {
             }
             match self.ask(action, "").await {
                 Ok(_) => return Box::pin(self.finish(Waits::Begun)).await,
-                // Another cycle may have begun just now.
+                // Another run may have just started.
                 Err(ClusterError::Refused(_)) if self.runs().await? => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Waits until no cycle runs.
-    ///
-    /// # Errors
-    /// Why the cycle failed, or [`CliError::Interrupted`] if a signal ends the waiting. Another command or the cluster continues the cycle.
+    /// Waits until no run is active. A signal gives [`CliError::Interrupted`]; another command or the cluster then continues the run.
     pub(super) async fn finish(&self, why: Waits) -> Result<v1::Sweep, CliError> {
         let mut signals = Interrupts::listen()?;
         let mut has_run = why == Waits::Begun;
@@ -145,7 +141,7 @@ impl<'a> Watched<'a> {
         let mut last: Option<Seen> = None;
         let mut moved = Instant::now();
         loop {
-            // This process may have become the node since the last look.
+            // This process may have become the node since the last poll.
             let is_brief = self.app.is_node_brief();
             let sweep = if is_brief {
                 self.ask(Action::Due, "").await?
@@ -176,7 +172,7 @@ impl<'a> Watched<'a> {
                     told: 0,
                 });
                 if is_brief && is_put_off(&job) && (job.attempts.len() > seen.known || why == Waits::ByTheWay) {
-                    // Nobody tries it again after this command has ended, so the person must hear of the failure now.
+                    // Nothing retries the job after this command exits, so report the failure now.
                     let state = String::from("failed");
                     done(Job { state, ..job.clone() })?;
                 }
@@ -193,7 +189,7 @@ impl<'a> Watched<'a> {
                 }
                 last = Some(seen);
             } else if let Some(seen) = last.take() {
-                // A deletion that fails in a full store has no next job for a while.
+                // If a deletion fails in a full store, the next job is delayed.
                 let job = self.cluster.get_job(seen.job).await?;
                 if job.state == "failed" {
                     done(job)?;
@@ -221,7 +217,7 @@ impl<'a> Watched<'a> {
         }
     }
 
-    /// The error of a cycle that failed. Its last job knows more about it, such as the kind of failure.
+    /// The error for a failed run. The error of its last job is preferred, because it has details such as the failure kind.
     async fn failed(&self, why: String, job: Option<u64>) -> Result<CliError, CliError> {
         if let Some(job) = job {
             done(self.cluster.get_job(job).await?)?;
@@ -230,10 +226,10 @@ impl<'a> Watched<'a> {
     }
 }
 
-/// The newest job of a cycle that this command has seen.
+/// The latest job of a run that this command has seen.
 struct Seen {
     job: u64,
-    /// Attempts of earlier processes. The person need not read about their failures.
+    /// The number of attempts by earlier processes. Their failures do not fail this command.
     known: usize,
     /// Attempts up to this one have been reported.
     told: usize,
@@ -251,7 +247,7 @@ pub(super) fn failure(message: String) -> CliError {
     CliError::Cluster(ClusterError::from(Box::new(refusal)))
 }
 
-/// Whether a job waits for so long that no command should wait for it, too.
+/// Whether a queued job starts too late for a command to wait for it.
 pub(super) fn begins_late(job: &Job, now: Timestamp) -> bool {
     let not_before = job.not_before.parse::<Timestamp>().ok();
     job.state == "queued" && not_before.is_some_and(|at| at.duration_since(now) > LATE)

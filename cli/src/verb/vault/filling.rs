@@ -1,4 +1,4 @@
-//! Waits until stores of a vault have what they are to have. Copy jobs bring it.
+//! Waits for copy jobs to replicate a vault to its stores.
 
 use std::time::Duration;
 
@@ -16,13 +16,12 @@ use crate::screen::Watch;
 use crate::signals::{Interrupts, end_at_next};
 use crate::verb::job::{UNBEGUN, is_put_off, unbegun_text};
 
-/// How often to look, at a node that runs for one command and at others.
+/// Poll intervals for a per-command node and for a long-running one.
 const LOOK_CLOSELY: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_secs(1);
-/// How long the same thing has to be in the way before the person hears of it. Most things are gone after a moment.
+/// How long the same obstacle must last before it is reported. Most obstacles are transient.
 const IN_THE_WAY: Duration = Duration::from_secs(10);
 
-/// A store that was added to a vault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Added<'a> {
     pub(super) number: u32,
@@ -35,32 +34,31 @@ impl Added<'_> {
         vault.stores.iter().find(|store| store.number == self.number)
     }
 
-    /// Whether it is the only store of the vault, because it has taken the place of the other one. Such a vault lists no stores.
+    /// Whether this store has replaced the other one, and is now the only store. A single-store vault lists no stores.
     fn is_alone(self, vault: &v1::Vault) -> bool {
         vault.stores.is_empty() && vault.url == self.url
     }
 }
 
-/// What somebody waits for.
+/// The condition to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Until<'a> {
-    /// The first data have come to a new store.
+    /// The new store has received its first data.
     Joined(Added<'a>),
-    /// A new store has all that the others have.
+    /// The new store is in sync.
     Whole(Added<'a>),
-    /// A new store has taken the place of the one with this number.
+    /// The new store has replaced the store with this number.
     Replaced(Added<'a>, u32),
-    /// Other stores have become the direct ones.
+    /// The failover is complete: other stores are now the synchronous ones.
     Turned,
-    /// All stores have everything. The command has done its work, and does not wait for stores that nobody can fill now.
+    /// All stores are in sync. The command's main work is done, so it does not wait for stores that cannot be synced now.
     AllWhole,
-    /// Another store than the one at this URL is the main one. The command waits only while somebody asks that one, and those that did not answer.
+    /// The store at this URL is no longer the main store. The command waits only while jobs probe that store or the offline ones.
     Led(&'a str),
-    /// All stores answer. The command waits only while somebody asks those that did not.
+    /// All stores are online. The command waits only while jobs probe the offline ones.
     Answered,
 }
 
-/// Whether a store takes new data.
 fn takes(store: &Store) -> bool {
     !matches!(store.state.as_str(), "drained" | "being deleted" | "taken over")
 }
@@ -69,7 +67,7 @@ fn is_whole(store: &Store) -> bool {
     store.state == "whole" && store.behind_points == 0 && store.behind_bytes == 0
 }
 
-/// Whether a copy job has something to bring. A store that takes nothing new still gets changed keys.
+/// Whether the store needs a copy job. A drained store still receives key changes.
 fn lacks(store: &Store) -> bool {
     let has_old_keys = !store.old_keys_since.is_empty();
     match takes(store) {
@@ -78,14 +76,14 @@ fn lacks(store: &Store) -> bool {
     }
 }
 
-/// What keeps somebody waiting, and what helps; none: what is missing is on its way.
+/// Describes what blocks the wait, with a remedy. `None` if replication is not blocked.
 fn in_the_way(vault: &v1::Vault, until: Until<'_>) -> Option<String> {
     let replaced = match until {
         Until::Replaced(_, old) => vault.stores.iter().find(|store| store.number == old),
         _ => None,
     };
     let kept = replaced.map(|old| match old.state.as_str() {
-        // It leaves when its deletion has worked.
+        // The store leaves the vault once its deletion succeeds.
         "being deleted" if !old.error.is_empty() => (old, &old.error),
         _ => (old, &old.stays_because),
     });
@@ -109,7 +107,7 @@ fn in_the_way(vault: &v1::Vault, until: Until<'_>) -> Option<String> {
     Some(human::plain(&format!("{why}{}", hints.collect::<String>())))
 }
 
-/// Since when the same thing is in the way.
+/// Tracks how long the same obstacle has lasted.
 #[derive(Default)]
 struct Obstacle {
     newest: Option<(String, Instant)>,
@@ -117,7 +115,7 @@ struct Obstacle {
 }
 
 impl Obstacle {
-    /// What has been in the way for a while, and whether this says so for the first time.
+    /// Returns the obstacle once it has lasted long enough, and whether it is returned for the first time.
     fn lasting(&mut self, now: Instant, what: Option<String>) -> Option<(String, bool)> {
         if self.newest.as_ref().map(|(newest, _)| newest) != what.as_ref() {
             *self = Self {
@@ -150,12 +148,12 @@ impl Until<'_> {
         }
     }
 
-    /// Whether nobody waits for a store that cannot be filled now.
+    /// Whether the wait gives up on a store that cannot be synced now.
     fn is_tried_once(self) -> bool {
         matches!(self, Self::AllWhole | Self::Led(_) | Self::Answered)
     }
 
-    /// Whether it can never be reached, because somebody has taken the new store out of the vault.
+    /// Whether the condition is unreachable, because the new store was removed from the vault.
     fn is_void(self, vault: &v1::Vault) -> bool {
         match self {
             Self::Joined(new) | Self::Whole(new) | Self::Replaced(new, _) => {
@@ -165,7 +163,7 @@ impl Until<'_> {
         }
     }
 
-    /// Whether a store has to be filled for it.
+    /// Whether the condition depends on a copy job for this store.
     fn needs(self, vault: &v1::Vault, store: &Store) -> bool {
         let lacks = lacks(store);
         match self {
@@ -173,18 +171,17 @@ impl Until<'_> {
             Self::Replaced(new, _) => lacks && store.number == new.number,
             Self::Turned => lacks && vault.turning.contains(&store.number),
             Self::AllWhole => lacks,
-            // Another one takes its place only if it answers.
+            // Only an online store can become the main store.
             Self::Led(main) => store.url == main || !store.away_since.is_empty(),
             Self::Answered => !store.away_since.is_empty(),
         }
     }
 }
 
-/// Waits. Returns the vault as it is then.
+/// Waits for `until`, and returns the updated vault.
 ///
-/// # Errors
-/// Why a store cannot be filled, if nothing has come there yet, or if nobody tries it again after this command. [`CliError::Interrupted`] if a signal ends the waiting:
-/// the next command or the cluster goes on.
+/// Fails on a copy error if no data has arrived yet, or if nothing retries after this command.
+/// A signal gives [`CliError::Interrupted`]; the next command or the cluster then continues the copy.
 pub(super) async fn wait(
     app: &App,
     cluster: &Cluster,
@@ -198,8 +195,8 @@ pub(super) async fn wait(
     let (began, mut is_told) = (Instant::now(), false);
     let mut obstacle = Obstacle::default();
     loop {
-        // This process may have become the node since the last look. Such a node fills stores only when a command asks for it. Other nodes cannot fill them later
-        // if only this command lends the vault's key.
+        // This process may have become the node since the last poll. A per-command node replicates only on request.
+        // Other nodes cannot replicate later if only this command lends the vault's key.
         let is_brief = app.is_node_brief();
         if is_brief || app.lends_keys() {
             watched.ask(Action::Due, "").await?;
@@ -222,7 +219,7 @@ pub(super) async fn wait(
                     Some(cluster.get_job(job).await?)
                 }
             };
-            // Its newest error may be that of an earlier command. Then this job tries it again.
+            // The store's latest error may come from an earlier command. This job is then the retry.
             if let Some(job) = job.filter(|job| !is_put_off(job) && !begins_late(job, Timestamp::now())) {
                 is_filling = true;
                 has_moved |= job.bytes_done > 0;
@@ -249,7 +246,7 @@ pub(super) async fn wait(
         if let Some((what, is_new)) = obstacle.lasting(Instant::now(), in_the_way) {
             let is_moving = is_filling || now.stores.iter().any(|store| store.job > 0 && store.error.is_empty());
             if is_brief && !is_moving {
-                // Nobody tries anything after this command.
+                // Nothing retries after this command exits.
                 return Err(failure(what));
             }
             if is_new {
@@ -303,7 +300,7 @@ mod tests {
         assert!(!Until::Whole(ADDED).is_reached(&partly, true) && !Until::AllWhole.is_reached(&partly, true));
         let drained = store(2, "drained", 1, 8);
         assert!(Until::AllWhole.is_reached(&vault(&[store(0, "whole", 9, 0), drained.clone()]), false));
-        // Changed keys come to all of them.
+        // Key changes go to all stores, including drained ones.
         for lacks_keys in [drained, store(1, "whole", 9, 0)] {
             let lacks_keys = Store {
                 old_keys_since: String::from("2026-03-10T12:00:00Z"),
@@ -311,7 +308,7 @@ mod tests {
             };
             assert!(!Until::AllWhole.is_reached(&vault(&[store(0, "whole", 9, 0), lacks_keys]), false));
         }
-        // Nobody waits for another store that lacks something, too.
+        // A failover does not wait for other stores that are behind.
         let turning = v1::Vault {
             turning: vec![0],
             ..partly.clone()
@@ -321,7 +318,7 @@ mod tests {
             .iter()
             .filter(|store| Until::Turned.needs(&turning, store));
         assert_eq!(needed.count(), 0);
-        // A vault with one store names none.
+        // A single-store vault lists no stores.
         assert!(Until::AllWhole.is_reached(&vault(&[]), false));
         let away = Store {
             away_since: String::from("2026-03-10T12:00:00Z"),
@@ -371,7 +368,7 @@ mod tests {
             says(&dead, &lacks),
             [Some(expected.to_owned()), Some(expected.to_owned())]
         );
-        // It lives, and something else keeps it.
+        // The old store is online, but something else blocks its removal.
         let kept = Store {
             stays_because: String::from("what is damaged in the other stores is to be mended from this one first"),
             ..old
@@ -408,7 +405,7 @@ mod tests {
         let reached = |vault: &v1::Vault| waits.map(|until| until.is_reached(vault, false));
         assert_eq!(reached(&both), [true, true, false]);
         assert_eq!(reached(&alone(ADDED.url)), [true; 3]);
-        // Somebody has taken the new one out again, and then nobody waits for ever.
+        // The new store was removed again, so the wait must end.
         let out = alone("file:///old");
         assert_eq!(reached(&out), [false; 3]);
         assert!(waits.iter().all(|until| until.is_void(&out) && !until.is_void(&both)));

@@ -35,7 +35,7 @@ struct Slots {
 }
 
 impl SlotShown {
-    /// All slots of the present revision.
+    /// All slots of the current key revision.
     pub(super) fn of(keys: &Opened) -> Vec<Self> {
         let shown = |slot: KeySlotInfo| Self {
             slot: slot.name,
@@ -60,11 +60,11 @@ pub(super) async fn run(app: &App, verb: KeyVerb) -> Result<Answer, CliError> {
     }
 }
 
-/// Lets the node change the keys of a vault. `proof` opens a slot of the new revision, and `what` is for the audit trail. `own` is the
-/// home's new key file, if the change gives it one.
+/// Has the node change a vault's keys. `proof` opens a slot of the new revision, and `what` goes to the audit trail.
+/// `own` is the home's new key file, if any.
 ///
-/// The order keeps the vault open at any moment. First the new secret is durable, or a person has it. Then this command makes the next
-/// revision, and proves that the secret opens it. Then the node writes it, and deletes the old one when the new one was read back.
+/// The order ensures that some key always opens the vault. First the new secret is made durable, or the user has it. Then this command drafts the
+/// next revision, and checks that the secret opens it. Then the node writes it, reads it back, and deletes the old one.
 pub(super) async fn change(
     app: &App,
     vault: &HeldVault,
@@ -73,7 +73,7 @@ pub(super) async fn change(
     what: String,
     own: Option<&KeyFile>,
 ) -> Result<Opened, CliError> {
-    // A vault that is being taken over may have been named by its store.
+    // During a takeover, the vault may have been selected by its store URL.
     let node = app.node_of_home().ok_or_else(|| app.none_chosen("vault key"))?;
     let open = &vault.open;
     let stamp = vault.key_stamp().await?;
@@ -92,7 +92,7 @@ pub(super) async fn change(
     };
     let job = node.change_keys(request).await?;
     Box::pin(wait_done(app, &node, job)).await?;
-    // The new keys count already, whether the node answers this or not.
+    // The new keys are already in effect, so a failure of this call is ignored.
     let now = node.get_vault(&open.vault.id.to_string()).await.unwrap_or_default();
     for text in now
         .stores
@@ -110,7 +110,7 @@ pub(super) async fn change(
     Ok(Box::pin(open_keys(backend, open.vault.id, &open.header_hash, proof)).await?)
 }
 
-/// What the person has to know of a store that did not get the new keys.
+/// The warning for a store that did not receive the new keys.
 fn old_keys_text(store: &Store, is_node_brief: bool) -> Option<String> {
     let url = Some(human::url(&store.url)).filter(|_| !store.old_keys_since.is_empty())?;
     let later = match is_node_brief {
@@ -235,7 +235,7 @@ async fn rotate(app: &App, args: &KeyRotateArgs) -> Result<Answer, CliError> {
             }
             changed
         }
-        // The program does not know which file belongs to which slot. It only knows the slot that opened the vault, if that was the home's own file.
+        // Key files are not mapped to slots. Only the slot that the home's own key file opened is known.
         KeySlotKind::File if slot == keys.slot && home.has_key(vault.open.vault.id) => {
             Box::pin(home_key(app, &home, &vault, replace, what)).await
         }

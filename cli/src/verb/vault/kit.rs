@@ -16,13 +16,11 @@ use crate::screen::Answer;
 struct Made<'a> {
     vault: &'a str,
     slot: &'a str,
-    /// The file with the kit, if there is one.
     file: Option<String>,
-    /// The kit's text, if it was printed.
     kit: Option<&'a str>,
 }
 
-/// Makes a kit. Before anybody sees it, its slot is in the vault and was read back.
+/// Creates a recovery kit. Its key slot is written to the vault and read back before the kit is output.
 pub(super) async fn run(app: &App, args: &VaultKitArgs) -> Result<Answer, CliError> {
     if args.out.is_none() && !args.stdout && !app.screen.is_terminal() {
         return Err(CliError::usage_hint(
@@ -46,11 +44,11 @@ pub(super) async fn run(app: &App, args: &VaultKitArgs) -> Result<Answer, CliErr
     let entry = home.vault(&name)?;
     let mut stores = vec![entry.url];
     match entry.others.is_empty() {
-        // The vault itself names the store in which it was made.
+        // The vault header names the store in which the vault was created.
         true => stores.extend(vault.open.header.stores.iter().map(|store| store.url.clone())),
         false => stores.extend(entry.others),
     }
-    // The home notes a store only when it has points. The node knows all of them.
+    // The home records a store only once it has points. The node knows all stores.
     if let Some(node) = app.node_of_home()
         && let Ok(known) = node.get_vault(&vault.open.vault.id.to_string()).await
     {

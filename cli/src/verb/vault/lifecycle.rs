@@ -1,13 +1,13 @@
-//! Says what a bucket's versions and expiry rules mean for a vault, and names the cure.
+//! Warnings about bucket versioning and expiry rules, with their remedies.
 
 use tresor_proto::v1;
 
 use crate::human;
 
-/// The rule that lets a bucket with versions shrink.
+/// The remedy for a versioned bucket, in which deletions free no space.
 const CURE: &str = "add a lifecycle rule that expires noncurrent versions";
 
-/// Warnings for whoever has just given a vault a store.
+/// Warnings to print after a store was added to a vault.
 pub(super) fn warnings(vault: &v1::Vault) -> Vec<String> {
     let versioned = vault.versioned.iter().map(|url| {
         format!(
@@ -24,7 +24,7 @@ pub(super) fn warnings(vault: &v1::Vault) -> Vec<String> {
     expiring.chain(versioned).collect()
 }
 
-/// The end of a sentence about deleted objects. None if no store keeps versions.
+/// A clause saying that old versions of deleted objects remain. `None` if no store is versioned.
 pub(super) fn versions_stay(versioned: &[String]) -> Option<String> {
     let urls: Vec<String> = versioned.iter().map(|url| human::url(url)).collect();
     (!urls.is_empty()).then(|| {

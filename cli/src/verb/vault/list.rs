@@ -1,4 +1,4 @@
-//! `tresor vault list` shows what the home knows, and asks no store.
+//! `tresor vault list` reads only the home, and contacts no store.
 
 use serde::Serialize;
 

@@ -39,13 +39,13 @@ pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> 
         ));
     }
     let cluster = match verb {
-        // It needs nothing but the two stores.
+        // Seeding needs only the two stores.
         VaultVerb::Seed(_) => None,
         // These verbs tell the cluster which store to use.
         VaultVerb::Create(_) | VaultVerb::TakeOver { .. } => app.cluster_with_store()?,
         _ => app.cluster()?,
     };
-    // The keys of a home's vaults are in the home. Its node verifies the vaults, but cannot verify a single pack.
+    // In standalone mode the vault keys are in the home. The node verifies whole vaults, but not a single pack.
     let is_for_node = match &verb {
         VaultVerb::Verify(args) => args.pack.is_none(),
         verb => matches!(verb, VaultVerb::Sweep(_) | VaultVerb::Store(_) | VaultVerb::FailOver(_)),
@@ -58,7 +58,7 @@ pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> 
         VaultVerb::List => list::run(app),
         VaultVerb::Show { name } => Box::pin(show::run(app, name.as_deref())).await,
         VaultVerb::Verify(args) => Box::pin(verify::run(app, &args)).await,
-        // Without a node nobody knows what runs, and so what can go.
+        // Only a node knows which jobs are running, and so which data can be deleted.
         VaultVerb::Sweep(args) => Err(without_node(app, args.name.as_deref(), "vault sweep")?),
         // The node knows which points each store has.
         VaultVerb::Store(verb) => Err(without_node(app, verb.vault(), "vault store")?),
@@ -72,10 +72,7 @@ pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> 
     }
 }
 
-/// The error for a verb that needs the node of this home, if there is none for it.
-///
-/// # Errors
-/// Most often the home has no vault of that name, and then this error says so.
+/// The error for a verb that needs this home's node when there is none. Usually the vault name is unknown, which is returned as `Err`.
 fn without_node(app: &App, name: Option<&str>, verb: &'static str) -> Result<CliError, CliError> {
     app.refuse_store(name.unwrap_or(&app.settings.vault.value))?;
     if app.settings.home.value.exists() {
@@ -87,7 +84,6 @@ fn without_node(app: &App, name: Option<&str>, verb: &'static str) -> Result<Cli
     Ok(app.none_chosen(verb))
 }
 
-/// The advice for everybody who has no recovery kit yet.
 pub(crate) fn kit_advice(vault: &str) -> String {
     format!("print its recovery kit now, and keep it in a safe place: tresor vault recovery-kit {vault}")
 }

@@ -15,7 +15,7 @@ use crate::human;
 use crate::screen::Answer;
 use crate::verb::left::Left;
 
-/// How many findings the text names. `--json` has more.
+/// Maximum findings in text output. `--json` has more.
 const FINDINGS_SHOWN: usize = 20;
 
 #[derive(Serialize)]
@@ -24,7 +24,7 @@ struct FindingShown {
     what: String,
 }
 
-/// What an earlier cluster wrote into the vault.
+/// Summary of the catalogue that an earlier cluster wrote to the vault.
 #[derive(Serialize)]
 struct LeftShown {
     cluster: String,
@@ -50,7 +50,7 @@ struct Rebuilt {
     elapsed_ms: u64,
 }
 
-/// Makes a new index. Names unreadable objects, and then ends with the exit code for damage.
+/// Rebuilds the index. Unreadable objects are listed, and give the exit code for damage.
 pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliError> {
     let begun = Instant::now();
     let home = app.home("vault rebuild")?;

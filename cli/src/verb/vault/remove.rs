@@ -28,16 +28,16 @@ struct Removed {
     versioned: Vec<String>,
 }
 
-/// Refuses a vault that is not there, before the command makes a node.
+/// Rejects an unknown vault before the command starts a node.
 pub(crate) fn check(app: &App, args: &VaultRemoveArgs) -> Result<(), CliError> {
     app.refuse_store(&args.name)?;
     app.home("vault remove")?.vault(&args.name)?;
     Ok(())
 }
 
-/// Removes a vault from the home, and deletes its data if the person says so.
+/// Removes a vault from the home, and deletes its data if requested.
 ///
-/// The node's row of a vault that is deleted goes last. So after an interruption the same command finds it there, and finishes.
+/// The node's row for a deleted vault is removed last. So after an interruption, the same command finds the row and finishes the removal.
 pub(super) async fn run(app: &App, args: &VaultRemoveArgs) -> Result<Answer, CliError> {
     let name = &args.name;
     app.refuse_store(name)?;
@@ -56,7 +56,7 @@ pub(super) async fn run(app: &App, args: &VaultRemoveArgs) -> Result<Answer, Cli
         let has_begun = row.is_some_and(|vault| vault.state == DELETING);
         if !has_begun && is_named {
             Box::pin(adopt(app, &home, node, name)).await?;
-            // Only a home that may write to the vault may delete it: it has the keys, and nobody else holds the vault.
+            // Deletion needs write access: the home must have the keys, and no other owner may hold the claim.
             drop(app.open_for_change(&home, name).await?);
         }
         objects_deleted = Box::pin(delete_data(app, node, &id.to_string())).await?;
@@ -90,9 +90,7 @@ pub(super) async fn run(app: &App, args: &VaultRemoveArgs) -> Result<Answer, Cli
     Ok(app.screen.answer(&shown, || text(&shown, &home)))
 }
 
-/// The id and the URL of a vault, and whether the home has its name.
-///
-/// An interrupted command may have taken the name away already, or not given it yet. Then only the node has the vault.
+/// Returns a vault's id and URL, and whether the home lists it. After an interrupted add or removal, only the node may know the vault.
 fn find(home: &Home, managed: &[Vault], name: &str) -> Result<(VaultId, String, bool), CliError> {
     let missing = match home.vault(name) {
         Ok(entry) => return Ok((entry.id, entry.url, true)),
@@ -102,7 +100,7 @@ fn find(home: &Home, managed: &[Vault], name: &str) -> Result<(VaultId, String, 
     let Some(left) = managed.iter().find(|vault| vault.name == name) else {
         return Err(missing.into());
     };
-    // Who adds a vault has this lock until the vault has its name. So this one is not just being added.
+    // A command that adds a vault holds this lock until the home lists the vault. So no add of this vault is in progress.
     let _lock = home.lock_vaults(Duration::ZERO)?;
     let named = home.vaults()?;
     if named.iter().any(|entry| entry.id.to_string() == left.id) {
@@ -124,7 +122,7 @@ async fn forget(home: &Home, name: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Lets the node delete the data of a vault, or go on with that. Returns how many objects it deleted.
+/// Has the node start or resume deleting a vault's data. Returns the number of deleted objects.
 async fn delete_data(app: &App, node: &Cluster, id: &str) -> Result<u64, CliError> {
     let deleting = async {
         unprotect(node, id).await?;
@@ -137,7 +135,7 @@ async fn delete_data(app: &App, node: &Cluster, id: &str) -> Result<u64, CliErro
     Ok(job.counts.map_or(0, |counts| counts.deletes))
 }
 
-/// Items of backups by hand have no policy, so nobody expects another backup. A person has to unprotect the others first.
+/// Unprotects items without a policy, which only get manual backups. The user must unprotect the other items first.
 async fn unprotect(node: &Cluster, vault: &str) -> Result<(), CliError> {
     let listing = ListItemsRequest {
         vault: vault.to_owned(),

@@ -17,12 +17,12 @@ use crate::screen::Answer;
 #[derive(Serialize)]
 struct SeededShown {
     vault: String,
-    /// Objects that were copied, and their bytes.
+    /// The number of copied objects; `bytes` is their total size.
     objects: u64,
     bytes: u64,
-    /// Objects that were there already.
+    /// Objects that the target already had.
     there: u64,
-    /// Damaged objects of the first store. They were left out.
+    /// Damaged source objects, which were skipped.
     damaged: Vec<String>,
 }
 

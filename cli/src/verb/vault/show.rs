@@ -64,7 +64,7 @@ struct VaultShown {
     damaged_manifests: usize,
     /// None if the home's node does not know it.
     space: Option<SpaceShown>,
-    /// Where the vault lies now, if it has several stores.
+    /// The vault's current stores, if it has several.
     copies: Vec<store_shown::StoreShown>,
 }
 
@@ -130,7 +130,6 @@ pub(super) async fn run(app: &App, name: Option<&str>) -> Result<Answer, CliErro
     Ok(app.screen.answer(&shown, || text(&shown, app.now)))
 }
 
-/// What the home's node knows of a vault.
 async fn managed(app: &App, vault: VaultId) -> Option<v1::Vault> {
     match app.node_of_home()?.get_vault(&vault.to_string()).await {
         Ok(vault) => Some(vault),

@@ -1,4 +1,4 @@
-//! How the space of a vault is freed, for people and for programs: what goes and when, what waits, and what was freed.
+//! Text and JSON output for a vault's garbage collection (GC): pending deletions, their deadlines, and freed space.
 
 use std::collections::BTreeMap;
 
@@ -13,28 +13,28 @@ use crate::verb::shown::some;
 #[derive(Debug, Serialize)]
 pub(crate) struct SpaceShown {
     paused: bool,
-    /// Younger data stays.
+    /// Data younger than this is not deleted.
     min_age: Option<String>,
-    /// The cycle that runs now.
+    /// The active GC run.
     cycle: Option<CycleShown>,
-    /// When the numbers up to `waits` were true. None before the first cycle has ended.
+    /// When the fields from here to `waits` were measured. `None` until the first run has ended.
     listed_at: Option<String>,
     bytes_stored: u64,
     bytes_needed: u64,
     bytes_deleting: u64,
     waits: Vec<WaitShown>,
-    /// How many removed points keep their data because somebody holds them.
+    /// The number of removed points whose data is kept by a legal hold.
     held: u64,
-    /// The first of them.
+    /// The first few of those points.
     held_points: Vec<HeldShown>,
-    /// Everything that was freed since the first cycle.
+    /// The total since the first run.
     bytes_freed: u64,
     ended_at: Option<String>,
-    /// Why the last cycle failed.
+    /// Why the last run failed.
     error: Option<String>,
-    /// What the last `--dry-run` found.
+    /// The result of the last `--dry-run`.
     tried: Option<TriedShown>,
-    /// Stores that keep old versions. What is called freed here still takes space there.
+    /// Versioned stores, in which "freed" data still takes space.
     versioned: Vec<String>,
 }
 
@@ -46,12 +46,12 @@ struct CycleShown {
     job: Option<u64>,
 }
 
-/// Data that no point needs, and that is not deleted yet.
+/// Condemned data that is not deleted yet.
 #[derive(Debug, Serialize)]
 struct WaitShown {
     bytes: u64,
     struck_at: Option<String>,
-    /// Until then people can stop the deletion.
+    /// The deletion can be stopped until this time.
     goes_at: Option<String>,
     /// A job that may still use this data.
     job: Option<u64>,
@@ -137,13 +137,12 @@ fn needed(needed: u64, stored: u64) -> String {
 }
 
 impl SpaceShown {
-    /// Of a vault whose stores at these URLs keep old versions.
+    /// Sets the URLs of the versioned stores.
     pub(super) fn in_stores(self, versioned: &[String]) -> Self {
         let versioned = versioned.to_vec();
         Self { versioned, ..self }
     }
 
-    /// What a deletion does in these stores.
     fn freed_word(&self) -> &'static str {
         if self.versioned.is_empty() {
             "freed"
@@ -152,7 +151,6 @@ impl SpaceShown {
         }
     }
 
-    /// Says that so many bytes were deleted.
     pub(super) fn freed_text(&self, bytes: u64) -> String {
         match super::lifecycle::versions_stay(&self.versioned) {
             None => format!("freed {}", human::size(bytes)),
@@ -160,13 +158,12 @@ impl SpaceShown {
         }
     }
 
-    /// Bytes that will be freed.
     pub(super) fn bytes_to_free(&self) -> u64 {
         let waits = self.waits.iter().map(|wait| wait.bytes);
         self.bytes_deleting.saturating_add(waits.sum())
     }
 
-    /// What the last `--dry-run` found.
+    /// Describes the result of the last `--dry-run`.
     pub(super) fn tried_text(&self) -> String {
         let Some(tried) = &self.tried else {
             return String::from("nobody has tried it yet");
@@ -186,7 +183,7 @@ impl SpaceShown {
         }
     }
 
-    /// How much of the store the points need, and what was freed. Empty before the first cycle has ended.
+    /// How much of the store the points need, and how much was freed. Empty until the first run has ended.
     pub(super) fn use_text(&self) -> String {
         if self.listed_at.is_none() {
             return String::new();
@@ -198,7 +195,7 @@ impl SpaceShown {
         format!("{}{freed}", needed(self.bytes_needed, self.bytes_stored))
     }
 
-    /// What happens next, in one line. Empty if nothing waits.
+    /// The next GC steps, in one line. Empty if nothing is pending.
     pub(crate) fn next_text(&self, vault: &str, now: Timestamp) -> String {
         let mut parts = Vec::new();
         if self.cycle.as_ref().is_some_and(|cycle| cycle.step != "delete") {
@@ -250,7 +247,7 @@ impl SpaceShown {
         parts.join("; ")
     }
 
-    /// What `vault show` says: names and texts. An empty text is left out.
+    /// Label and value pairs for `vault show`, which omits empty values.
     pub(super) fn pairs(&self, vault: &str, now: Timestamp) -> [(&'static str, String); 4] {
         let held = self.held_points.iter();
         let held = held.map(|point| format!("{} of {} ({})", point.item, point.time, point.held));

@@ -1,4 +1,4 @@
-//! Stores of a vault, as commands show them.
+//! Text and JSON output for a vault's stores.
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -14,25 +14,25 @@ pub(crate) struct StoreShown {
     region: Option<String>,
     role: String,
     state: String,
-    /// Why it may lack something.
+    /// Why the store may need a resync.
     why: Option<String>,
-    /// Points that it can restore alone.
+    /// Points that can be restored from this store alone.
     points: u64,
-    /// What it lacks of the others.
+    /// Replication lag behind the other stores.
     behind_points: u64,
     behind_bytes: u64,
     behind_since: Option<String>,
     away_since: Option<String>,
-    /// When every byte of it was read last.
+    /// When the store was last read in full.
     read_at: Option<String>,
     read_every: Option<String>,
-    /// The job that fills or empties it.
+    /// The job that copies to the store, or deletes its data.
     job: Option<u64>,
-    /// Why that job has failed.
+    /// Why that job failed.
     error: Option<String>,
-    /// Since when it lacks the newest keys. Until it gets them, it opens with the old ones.
+    /// Since when the store lacks the newest key revision. Until it receives that, the old keys still open it.
     old_keys_since: Option<String>,
-    /// Why it stays, although another store is to take its place.
+    /// Why the store cannot be removed yet, although another store is to replace it.
     stays_because: Option<String>,
 }
 
@@ -69,7 +69,7 @@ impl StoreShown {
         &self.url
     }
 
-    /// Why nobody can bring it now what it lacks.
+    /// Why the store cannot be synced now.
     pub(super) fn why_behind(&self) -> Option<String> {
         let away = self
             .away_since
@@ -78,7 +78,7 @@ impl StoreShown {
         self.error.as_deref().map(human::plain).or(away)
     }
 
-    /// What it lacks of the others.
+    /// The replication lag as text.
     fn behind(&self, now: Timestamp) -> String {
         if self.behind_points == 0 && self.behind_bytes == 0 {
             return String::from("-");

@@ -26,9 +26,9 @@ use crate::verb::job::{Finished, finish};
 use crate::verb::status::store_fault;
 use crate::verb::wait_new;
 
-/// Points that a text names.
+/// Maximum points listed in text output.
 const POINTS_SHOWN: usize = 20;
-/// A vault without points has its keys and some catalogues, bytes. Nobody is asked before they are copied.
+/// A vault up to this many bytes is copied without confirmation. A vault without points holds only its keys and some catalogues.
 const LITTLE: u64 = 64 << 10;
 
 #[derive(Serialize)]
@@ -42,10 +42,10 @@ struct RemovedShown {
     vault: String,
     store: String,
     data_deleted: bool,
-    /// Points that no other store had, and the first of them.
+    /// The number of points that no other store had. `points` lists the first few.
     points_given_up: u64,
     points: Vec<PointNamed>,
-    /// Further points that no remaining store has whole, and the first of them.
+    /// The number of further points that no remaining store can fully restore. `damaged` lists the first few.
     points_damaged: u64,
     damaged: Vec<PointNamed>,
     /// The store keeps the old versions of the deleted objects.
@@ -72,7 +72,7 @@ impl From<v1::Point> for PointNamed {
 #[derive(Serialize)]
 struct FailedOver {
     vault: String,
-    /// Points that only the other stores have, and the first of them.
+    /// The number of points that the failover targets lack. `points` lists the first few.
     only_there: u64,
     points: Vec<PointNamed>,
     /// None with `--dry-run`.
@@ -92,24 +92,24 @@ pub(super) async fn run(app: &App, cluster: &Cluster, verb: StoreVerb) -> Result
     }
 }
 
-/// A store that joins a vault.
+/// A store to add to a vault.
 pub(super) struct Joins {
     pub(super) url: String,
     pub(super) region: String,
-    /// Empty: by its region.
+    /// If empty, the region decides the role.
     pub(super) role: String,
-    /// The store that leaves then; empty: none.
+    /// The store to replace, or empty.
     pub(super) replaces: String,
-    /// Only the beginning of the first copy is waited for.
+    /// Wait only until the initial copy has started.
     pub(super) detach: bool,
 }
 
-/// Adds a store. Waits until it has everything, and until the store that it replaces has left. Returns the vault as it is then.
+/// Adds a store, and waits until it is in sync and any replaced store is removed. Returns the updated vault.
 ///
-/// A store to which nothing can be copied does not stay in the vault: most often its name or its access is wrong.
+/// If nothing can be copied to the store, it is removed again. The usual cause is a wrong URL or wrong credentials.
 async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: Joins) -> Result<v1::Vault, CliError> {
     let url = match cluster.is_of_home() {
-        // Workers of a cluster may see another folder there.
+        // Resolve the path only in standalone mode: a cluster's workers may see a different directory there.
         true => spelled(app, &joins.url)?,
         false => joins.url,
     };
@@ -150,7 +150,7 @@ async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: Joins) -> 
         return Ok(now);
     }
     let mut now = Box::pin(wait(app, cluster, vault, Until::Whole(added))).await?;
-    // The other one may have left already.
+    // The replaced store may already be removed.
     let replaced = now.stores.iter().find(|other| is_named(other, &joins.replaces));
     if let Some(number) = replaced.map(|replaced| replaced.number) {
         now = Box::pin(wait(app, cluster, vault, Until::Replaced(added, number))).await?;
@@ -160,7 +160,7 @@ async fn join(app: &App, cluster: &Cluster, vault: &v1::Vault, joins: Joins) -> 
     Ok(now)
 }
 
-/// The stores besides the first one that a new vault gets.
+/// A new vault's stores other than the first.
 pub(super) fn further(app: &App, args: &VaultCreateArgs) -> Result<Vec<Joins>, CliError> {
     let urls = app.more_stores();
     if args.region.len() > urls.len() + 1 {
@@ -176,10 +176,7 @@ pub(super) fn further(app: &App, args: &VaultCreateArgs) -> Result<Vec<Joins>, C
     Ok(joins.collect())
 }
 
-/// Adds the further stores of a new vault.
-///
-/// # Errors
-/// The vault is there all the same, so the error says that only a store is missing.
+/// Adds a new vault's other stores. The vault exists even if this fails, so the error says that only a store is missing.
 pub(super) async fn join_all(app: &App, cluster: &Cluster, vault: &str, joins: Vec<Joins>) -> Result<(), CliError> {
     for joins in joins {
         let joining = async {
@@ -193,7 +190,7 @@ pub(super) async fn join_all(app: &App, cluster: &Cluster, vault: &str, joins: V
     Ok(())
 }
 
-/// What is to be printed again when a vault has got another store.
+/// Advice to renew the recovery kit or the cluster backup after a store was added.
 fn kit_again(cluster: &Cluster, vault: &str) -> String {
     match cluster.is_of_home() {
         true => format!(
@@ -206,7 +203,6 @@ fn kit_again(cluster: &Cluster, vault: &str) -> String {
     }
 }
 
-/// The answer when a vault has got another store.
 fn joined(app: &App, cluster: &Cluster, vault: v1::Vault) -> Answer {
     for warning in super::lifecycle::warnings(&vault) {
         app.screen.say(&format!("warning: {warning}"));
@@ -236,7 +232,7 @@ fn listed(app: &App, vault: v1::Vault) -> Answer {
 
 async fn list(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<Answer, CliError> {
     let mut vault = of_either(app, cluster, name).await?;
-    // Between commands no worker watches the stores.
+    // No worker monitors the stores between commands, so probe them now.
     for store in vault
         .stores
         .iter_mut()
@@ -249,7 +245,7 @@ async fn list(app: &App, cluster: &Cluster, name: Option<&str>) -> Result<Answer
     Ok(listed(app, vault))
 }
 
-/// Asks before much is copied: the provider of a store may bill what is read there.
+/// Asks for confirmation before a large copy, because the store's provider may bill for reads.
 fn ask_first(app: &App, yes: bool, vault: &v1::Vault) -> Result<(), CliError> {
     if vault.bytes_stored <= LITTLE {
         return Ok(());
@@ -297,7 +293,7 @@ fn is_named(store: &v1::Store, name: &str) -> bool {
     store.url == name.trim_end_matches('/') || store.number.to_string() == name
 }
 
-/// Drains a store, or fills it again.
+/// Drains a store, or resumes replication to it.
 async fn act(app: &App, cluster: &Cluster, args: StoreOfArgs, action: &str) -> Result<Answer, CliError> {
     let vault = of_either(app, cluster, Some(&args.name)).await?;
     let request = SetStoreRequest {
@@ -382,7 +378,7 @@ async fn remove(app: &App, cluster: &Cluster, args: StoreRemoveArgs) -> Result<A
     }
     let removed = cluster.remove_store(request).await;
     if removed.is_err() && app.is_node_brief() {
-        // The check may have found gaps, and no other process fills them.
+        // The check may have found missing objects, and no other process would resync them.
         let _ = Box::pin(fill_due(app, cluster, &vault)).await;
     }
     let removed = removed.doing(doing)?;
@@ -432,7 +428,7 @@ fn removed_text(shown: &RemovedShown) -> String {
     text.trim_end().to_owned()
 }
 
-/// Some of `count` points, a line each.
+/// Lists the first of `count` points, one per line.
 fn named(points: &[PointNamed], count: u64) -> String {
     let some = points.iter().take(POINTS_SHOWN);
     let mut text: String = some
@@ -466,7 +462,7 @@ pub(super) async fn fail_over(app: &App, cluster: &Cluster, args: FailOverArgs) 
     let name = human::plain(&vault.name);
     let doing = || format!("could not make other stores the direct ones of vault {name}");
     if app.is_node_brief() {
-        // One that was away when the last command ended may answer again.
+        // A store that was offline when the last command ended may be online again.
         Box::pin(wait(app, cluster, &vault, Until::Answered))
             .await
             .doing(doing)?;
@@ -515,7 +511,7 @@ fn failed_over(shown: &FailedOver, now: jiff::Timestamp) -> String {
     text.trim_end().to_owned()
 }
 
-/// Waits until all stores of a vault have the point of a backup, as far as they answer. For nodes that run for one command.
+/// Waits until all reachable stores of a vault have a backup's new point. Needed with a per-command node.
 pub(super) async fn fill_due(app: &App, cluster: &Cluster, vault: &v1::Vault) -> Result<(), CliError> {
     if vault.stores.is_empty() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `tresor vault sweep`, and the cycle that follows a backup where each command runs the node itself.
+//! `tresor vault sweep`, and the garbage collection run that follows a backup on a per-command node.
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -40,7 +40,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: VaultSweepArgs) -> R
     let sweep = acting
         .await
         .doing(|| format!("could not free space in vault {}", watched.name))?;
-    // The cycle may have been the first to see versions.
+    // This run may have been the first to detect bucket versioning.
     let versioned = cluster.get_vault(&vault.id).await?.versioned;
     let shown = Swept {
         vault: vault.name,
@@ -64,15 +64,15 @@ fn action(args: &VaultSweepArgs) -> Action {
 async fn act(app: &App, vault: &Watched<'_>, action: Action, min_age: Option<&str>) -> Result<v1::Sweep, CliError> {
     match action {
         Action::Now | Action::Try => Box::pin(vault.run(action)).await,
-        // No other process does what is due.
+        // No other process runs the due steps.
         Action::Due if app.is_node_brief() => Box::pin(vault.finish(Waits::Asked)).await,
         _ => Ok(vault.ask(action, min_age.unwrap_or_default()).await?),
     }
 }
 
-/// Does what is due in the vault of a backup, if nobody does it later: copies the new point to the vault's other stores, and frees space. So it is if each command runs
-/// the node itself. If this command lends the vault's key, another node has no key later, and at least the copies are made. The backup counts, whatever happens here.
-/// Returns whether the person interrupted this.
+/// Runs post-backup maintenance on a per-command node: replication of the new point, garbage collection and verify.
+/// If this command lends the key to a long-running node, it waits only for replication, because that node has no key later.
+/// The backup stays valid whatever happens here. Returns whether the user interrupted the maintenance.
 pub(crate) async fn do_due(app: &App) -> bool {
     let is_brief = app.is_node_brief();
     let Some(cluster) = app.node_of_home().filter(|_| is_brief || app.lends_keys()) else {
@@ -104,7 +104,7 @@ pub(crate) async fn do_due(app: &App) -> bool {
         || is_brief && is_interrupted(app, "verify the vault", verify_due(app, &cluster)).await
 }
 
-/// Runs the daily verify, and any that a job has given cause for.
+/// Runs the daily verify, and any verify that a job has triggered.
 pub(super) async fn verify_due(app: &App, cluster: &Cluster) -> Result<(), CliError> {
     let Some(vault) = meant(app, cluster).await? else {
         return Ok(());
@@ -130,7 +130,7 @@ pub(super) async fn verify_due(app: &App, cluster: &Cluster) -> Result<(), CliEr
     Ok(())
 }
 
-/// The vault of a backup, unless the home has none.
+/// The vault that a backup uses, or `None` if the home has no vault.
 pub(super) async fn meant(app: &App, cluster: &Cluster) -> Result<Option<v1::Vault>, CliError> {
     let name = app.meant_vault(cluster)?;
     match name.is_empty() {

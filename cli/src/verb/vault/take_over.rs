@@ -60,7 +60,7 @@ async fn take_over(app: &App, home: &Home, name: &str) -> Result<Shown, CliError
     })
 }
 
-/// Opens the vault at `--store`, or the one with this name. Whatever opens it shows that the person may take it over.
+/// Opens the vault at `--store`, or the named one. Any key that opens the vault authorises the takeover.
 async fn open(app: &App, home: &Home, name: &str) -> Result<OpenVault, CliError> {
     let known = home.vaults()?.into_iter().find(|entry| entry.name == name);
     let store = app.store().map(|url| app.stores.open(url, false));
@@ -68,7 +68,7 @@ async fn open(app: &App, home: &Home, name: &str) -> Result<OpenVault, CliError>
     let place = match (&known, &url) {
         (Some(known), Some(url)) if known.url != *url => return Err(HomeError::NameTaken(name.to_owned()).into()),
         (None, Some(url)) => Place::Url(url),
-        // The claim is put into this one first.
+        // Use only the first store that opens. The claim is written there first.
         _ => Place::Alone(name),
     };
     let opening = home::open_for_reading(Some(home), place, &app.secrets, &app.stores);
@@ -82,7 +82,7 @@ async fn refuse_known(app: &App, home: &Home, name: &str) -> Result<(), CliError
     let managed = listed
         .doing(|| String::from("could not list the vaults of the node"))?
         .rows;
-    // What an interrupted command left there has no name in the home.
+    // Ignore leftovers of an interrupted command, which the home does not list.
     let named = home.vaults()?;
     let is_named = |vault: &&Vault| named.iter().any(|entry| entry.id.to_string() == vault.id);
     let Some(vault) = managed.iter().filter(is_named).find(|vault| vault.name == name) else {
@@ -97,15 +97,14 @@ async fn refuse_known(app: &App, home: &Home, name: &str) -> Result<(), CliError
     ))
 }
 
-/// Makes a key file in this home if a recovery kit opened the vault, so that the person can put the kit away again. If
-/// a passphrase opened it, nothing changes.
+/// Creates a key file in this home if a recovery kit opened the vault, so that the kit can be put away. A passphrase changes nothing.
 async fn own_key(app: &App, home: &Home, open: &OpenVault, entry: &VaultEntry) -> Result<Option<String>, CliError> {
     if home.has_key(entry.id) || !matches!(open.unlock, Unlock::Kit(_)) {
         return Ok(None);
     }
     let opening = home::open_for_change(home, entry, &app.secrets, &app.stores);
     let vault = Box::pin(opening).await?;
-    // The former home keeps its slot, so its owner can still read until somebody removes the slot.
+    // The former home keeps its key slot, so its owner can still read until that slot is removed.
     let slot = format!("home-{}", vault.claim.cluster);
     let add = |unlock| Change::Add(NewKeySlot::full(&slot, unlock));
     Box::pin(home_key(app, home, &vault, add, format!("add key slot {slot}")))

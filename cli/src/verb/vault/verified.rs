@@ -1,4 +1,4 @@
-//! What verify jobs of the node or the cluster found, in one store or in all stores of a vault.
+//! Output for the results of verify jobs, for one store or all stores of a vault.
 
 use std::time::Duration;
 
@@ -15,7 +15,6 @@ use crate::human;
 use crate::screen::Answer;
 use crate::verb::job::{JobShown, wait_done};
 
-/// What a job found.
 #[derive(Serialize)]
 pub(super) struct Verified {
     #[serde(skip)]
@@ -27,7 +26,7 @@ pub(super) struct Verified {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Shown {
-    /// A home has all details.
+    /// The detailed report, shown in standalone mode.
     Details(Box<VerifyShown>),
     Job(Box<JobShown>),
 }
@@ -36,7 +35,6 @@ enum Shown {
 struct StoreVerified {
     store: u32,
     url: String,
-    /// Why it was not verified.
     error: Option<String>,
     #[serde(flatten)]
     verified: Option<Verified>,
@@ -98,7 +96,7 @@ impl StoreVerified {
     }
 }
 
-/// Verifies all stores of a vault that has several. One that cannot be read keeps nobody from hearing of the others.
+/// Verifies each store of a multi-store vault. An unreadable store does not suppress the results of the others.
 pub(super) async fn verify_all(
     app: &App,
     cluster: &Cluster,

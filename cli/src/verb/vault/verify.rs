@@ -1,4 +1,4 @@
-//! `tresor vault verify` by this process: with `--store`, for one pack, or without a usable node. Verify jobs of the node are shown in the same form.
+//! In-process `tresor vault verify`: with `--store`, for one pack, or without a usable node. The node's verify jobs share its output format.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::exit::Code;
 use crate::human;
 use crate::screen::Answer;
 
-/// How many findings the text names. `--json` has more.
+/// Maximum findings in text output. `--json` has more.
 const FINDINGS_SHOWN: usize = 50;
 
 #[derive(Serialize)]
@@ -46,9 +46,8 @@ pub(super) struct VerifyShown {
     chunks: u64,
     findings: Vec<FindingShown>,
     findings_more: u64,
-    /// Every point that a finding harms.
     points_harmed: Vec<String>,
-    /// Whether the findings name all harmed points.
+    /// Whether the findings name all damaged points.
     points_known: bool,
     notes: Vec<String>,
     /// The node's job, if the node did the verify.
@@ -58,7 +57,6 @@ pub(super) struct VerifyShown {
 }
 
 impl VerifyShown {
-    /// The report of a job, or of this process.
     pub(super) fn new(vault: String, job: Option<u64>, report: v1::VerifyReport, took: Duration) -> Self {
         let finding = |finding: v1::FindingReport| FindingShown {
             kind: finding.kind,
@@ -133,11 +131,11 @@ async fn stop(cancel: &CancellationToken, progress: &Progress) {
     progress.stop();
 }
 
-/// Reads the name of a pack as it stands in messages.
+/// Parses a pack name as messages print it.
 fn parse_pack(text: &str) -> Result<PackId, CliError> {
     let parse = || {
         let (writer, seq) = text.trim_start_matches("packs/").rsplit_once('/')?;
-        // An object's name has two more digits in front of the writer. They follow from the writer.
+        // An object name has two more digits before the writer. They are derived from the writer, so skip them.
         let writer = writer.rsplit_once('/').map_or(writer, |(_, writer)| writer);
         let writer: Writer = writer.parse().ok()?;
         let seq = if seq.len() == 8 {
@@ -191,7 +189,7 @@ async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Resu
         }
     };
     let store = app.stores.open(&url, false)?;
-    // Some errors of a store look like a missing key. Then this fails in the same way.
+    // Some store errors look like a missing key. In that case this call fails with the same error.
     let (header, _) = open_header(store.backend.as_ref(), &store.url).await?;
     app.screen.note(&format!(
         "{}; so the command cannot say which recovery points the damage harms",
@@ -208,7 +206,7 @@ async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Resu
     })
 }
 
-/// Says how the next backup learns about the damage. Only a verify by the node notes it, and this process only reads.
+/// Advises a verify through the node. Only that records the damage for the next backup, because this process is read-only.
 fn advise(app: &App, name: &str) {
     if app.store().is_none() {
         app.screen.note(&format!(

@@ -13,7 +13,7 @@ use crate::error::{CliError, Doing as _};
 use crate::human;
 use crate::screen::Answer;
 
-/// How often to look at the worker. Slots move once a minute, and jobs take minutes.
+/// The poll interval. Slots move once a minute, and jobs take minutes.
 const LOOK: Duration = Duration::from_secs(2);
 /// How long to wait for a worker that can take the slots. A worker that restarts is back by then.
 const NOBODY: Duration = Duration::from_secs(60);
@@ -77,7 +77,6 @@ fn waits_for(worker: &v1::Worker) -> String {
     }
 }
 
-/// Waits until a worker has no jobs and no slots.
 async fn wait(app: &App, cluster: &Cluster, mut worker: v1::Worker) -> Result<v1::Worker, CliError> {
     let mut told = String::new();
     let mut nobody_since: Option<Instant> = None;

@@ -19,7 +19,7 @@ struct Endpoint {
 struct Store {
     vault: String,
     url: String,
-    /// The endpoint in this machine's settings, or that of the store's provider. Workers may have other settings.
+    /// The endpoint from this host's settings, or the provider's default. Workers may have other settings.
     address: String,
 }
 
@@ -30,7 +30,7 @@ struct Endpoints {
     stores: Vec<Store>,
 }
 
-/// The address of a store: its endpoint, or the usual one of its provider. None for a folder on the worker's own machine.
+/// A store's address: its configured endpoint, or the provider's default. `None` for a local directory.
 fn address_of(url: &str, endpoint: Option<&str>) -> Option<String> {
     let (scheme, _) = url.split_once("://")?;
     let provider = match scheme {
@@ -50,7 +50,6 @@ fn address_of(url: &str, endpoint: Option<&str>) -> Option<String> {
     Some(own.unwrap_or_else(|| provider.to_owned()))
 }
 
-/// The URLs of all stores that a vault has.
 fn urls(vault: &Vault) -> Vec<&str> {
     match vault.stores.as_slice() {
         [] => vec![vault.url.as_str()],

@@ -16,7 +16,7 @@ use crate::human::{self, Table};
 use crate::screen::Answer;
 use crate::verb::shown::{labels, some};
 
-/// From this difference between clocks on people get a warning. It is half the difference that stops a coordinator from leading.
+/// Clock skew from which a warning is shown. It is half the skew that stops a coordinator from leading.
 const CLOCK_SHOWN_MS: u64 = 30_000;
 
 #[derive(Debug, Serialize)]
@@ -129,7 +129,7 @@ async fn remove(app: &App, args: WorkerRemoveArgs) -> Result<Answer, CliError> {
     Ok(app.screen.answer(&shown, || format!("removed worker {name}")))
 }
 
-/// The clock's difference as text. Empty if it is small.
+/// The clock skew as text. Empty if it is small.
 pub(crate) fn clock(clock_ms: i64) -> String {
     if clock_ms.unsigned_abs() < CLOCK_SHOWN_MS {
         return String::new();

@@ -1,14 +1,14 @@
-//! Finds out who calls, and whether they may.
+//! Authenticates and authorises calls.
 //!
-//! There are four ways to recognise a caller, in this order:
-//! 1. The local socket of an embedded node, because the file system admitted them. Or the node's own process, with the worker in it.
-//! 2. The certificate of a worker or a coordinator. The handshake checks it, and so does each call, because nodes are removed and certificates
+//! A caller is identified in one of four ways, in this order:
+//! 1. The standalone node's local socket, which file permissions protect. Or the node's own process, which contains the worker.
+//! 2. A worker's or coordinator's certificate. The handshake checks it, and so does each call, because nodes are removed and certificates
 //!    expire while connections last. An expired or not yet valid certificate allows its worker only one call: the renewal of that certificate.
-//! 3. The name in a call that a coordinator passes on. Whoever has a coordinator's key also has the cluster key, so this gives nothing away.
-//! 4. An API token, or the secret of a browser that is signed in with one. Its hash must be in the state.
+//! 3. The caller that a forwarding coordinator names. A coordinator's key holder also has the cluster key, so this grants nothing extra.
+//! 4. An API token, or the secret of a browser session. Its hash must be in the state.
 //!
-//! This member's state may be behind the log. Whatever is removed, revoked or expired stays so, and is refused at once. Something *unknown* may be
-//! new. Only a leader that has made sure that it knows everything refuses it. Another member passes the call on, or asks the caller to try again.
+//! This member's state may lag the log. Removal, revocation and expiry are permanent, so they are rejected at once. An *unknown* identity may be
+//! new, so only the leader rejects it, after a read barrier. Another member forwards the call, or asks the caller to retry.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -33,10 +33,10 @@ use crate::state::entry::{Actor, Time};
 use crate::state::rows::{Token, TokenUse};
 use crate::state::sign_ins::Visit;
 
-/// What everybody hears whose token is not good, whatever is wrong with it.
+/// The message for every rejected token, whatever the cause.
 const NOT_GOOD: &str = "this cluster does not accept the token";
 
-/// A call turned away, and as what it is counted.
+/// A rejected call, with its reason for the metrics.
 #[derive(Debug)]
 pub(crate) struct TurnedAway {
     pub why: Denied,
@@ -71,13 +71,13 @@ pub(crate) fn refusal(code: Code, kind: &str, message: impl Into<String>, hint: 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
     Known(Caller),
-    /// Nothing was shown.
+    /// The caller presented no credentials.
     Nobody,
-    /// A token that this member does not know, and the leader may.
+    /// A token that this member does not know, but the leader may.
     Undecided,
 }
 
-/// Which nodes the state says are removed: asked in every handshake and with every call.
+/// Looks up removed nodes in the state, for every handshake and every call.
 #[derive(Debug, Clone)]
 pub(crate) struct Removed(Handle);
 
@@ -107,22 +107,22 @@ enum TokenRow {
     Found(Box<Found>),
 }
 
-/// A token as the state has it at a time.
+/// A token's row, and the time of the lookup.
 struct Found {
     row: Token,
-    /// The browser whose secret was shown. It has the rights of this token.
+    /// The browser session whose secret was presented. It has this token's permissions.
     visit: Option<Visit>,
     now: Time,
 }
 
 impl Found {
-    /// Whether this is what was shown.
+    /// Whether the presented secret matches the stored hash.
     fn is(&self, shown: &ApiToken) -> bool {
         let hash = self.visit.as_ref().map_or(&self.row.hash, |visit| &visit.hash);
         postcard::from_bytes::<TokenHash>(hash).is_ok_and(|hash| hash.matches(shown.id, &shown.secret))
     }
 
-    /// The role, or why nothing can be done with it.
+    /// The role, or why the token or session is invalid.
     fn role(&self) -> Result<String, &'static str> {
         match &self.visit {
             Some(visit) if visit.is_over(self.now) => Err("the session has ended; sign in again"),
@@ -156,11 +156,11 @@ impl Auth {
     }
 
     fn guesses(&self) -> MutexGuard<'_, Guesses> {
-        // Every change of the table is complete, even if somebody panics.
+        // Poisoning is harmless: a panic leaves no partial update in the table.
         self.guesses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Finds out who makes a call that needs `access`, and whether they may.
+    /// Authenticates the caller, and checks that it has `access`.
     pub(crate) async fn admit(
         &self,
         access: Access,
@@ -235,7 +235,7 @@ impl Auth {
             NodeRole::Worker if names_caller => Err(not_a_coordinator()),
             NodeRole::Worker => self.worker(WorkerId(id)).await.map(Identity::Known),
             NodeRole::Coordinator if names_caller => self.forwarded(headers, wall).await.map(Identity::Known),
-            // The member that passed this on does not know the token.
+            // The forwarding member does not know the token.
             NodeRole::Coordinator if headers.contains_key(forward::FORWARDED) && access.is_for_people() => {
                 self.by_token(headers, peer, wall).await
             }
@@ -243,13 +243,13 @@ impl Auth {
         }
     }
 
-    /// Refuses a node that was removed, or whose certificate is not good now.
+    /// Rejects a node that was removed, or whose certificate is not currently valid.
     fn unfit(&self, error: &PeerError, headers: &HeaderMap, certificate: &PeerCertificate) -> TurnedAway {
         let message = error.to_string();
         let hands_on = headers.contains_key(forward::CALLER) || headers.contains_key(forward::FORWARDED);
         match (certificate.name.role, error) {
             (NodeRole::Coordinator, _) if hands_on => self.unfit_to_hand_on(message),
-            // It will renew its certificate by itself, and should then ask again over a new connection. It must not give up its report meanwhile.
+            // The worker renews its certificate itself, and should then retry on a new connection. It must not drop its report meanwhile.
             (NodeRole::Worker, PeerError::OutOfTime { .. }) => {
                 TurnedAway::new(Denied::Certificate, Code::Unavailable, message, "")
             }
@@ -262,8 +262,7 @@ impl Auth {
         }
     }
 
-    /// Refuses a call that came through a coordinator that was removed a moment ago, or whose certificate has expired. Nothing is wrong with the caller, and
-    /// nothing was done: the caller asks again, here.
+    /// Rejects a call that a removed or expired coordinator forwarded. The caller is not at fault and nothing was applied, so it should retry here.
     fn unfit_to_hand_on(&self, message: String) -> TurnedAway {
         let here = self.handle.read(|state| address(state, self.me)).unwrap_or_default();
         let hint = "ask another coordinator; `tresor coordinator list` shows them";
@@ -273,7 +272,7 @@ impl Auth {
         }
     }
 
-    /// A coordinator, by its number. One that the state does not have is newer than the state: its certificate was made after its entry.
+    /// The caller for a coordinator id. An unknown id means that this state lags, because a certificate is issued only after its log entry.
     fn member(&self, id: MemberId) -> Caller {
         let name = self
             .handle
@@ -286,12 +285,12 @@ impl Auth {
         }
     }
 
-    /// A worker, by its number, if the state has it and it is not removed.
+    /// The caller for a worker id, unless the worker is unknown or removed.
     async fn worker(&self, id: WorkerId) -> Result<Caller, TurnedAway> {
         let look = |state: &State| state.workers().get(&id).map(|row| (row.name.clone(), row.removed));
         let mut found = self.handle.read(look);
         if found.is_none() {
-            // This worker joined a moment ago.
+            // The worker may have just joined.
             self.catch_up().await?;
             found = self.handle.read(look);
         }
@@ -314,7 +313,7 @@ impl Auth {
         }
     }
 
-    /// Makes sure that what is not known here is not known at all.
+    /// Waits for a read barrier, so that an identity unknown here is unknown to the whole cluster.
     async fn catch_up(&self) -> Result<(), TurnedAway> {
         self.handle.barrier().await.map_err(|error| TurnedAway {
             why: Denied::Certificate,
@@ -322,7 +321,7 @@ impl Auth {
         })
     }
 
-    /// The caller that a coordinator names, unless this state contradicts it. This member may know more than the one that passed the call on.
+    /// The caller that a coordinator names, unless this state contradicts it. This member may be more current than the forwarding one.
     async fn forwarded(&self, headers: &HeaderMap, wall: jiff::Timestamp) -> Result<Caller, TurnedAway> {
         let caller = forward::read(headers).ok_or_else(|| {
             TurnedAway::new(
@@ -350,12 +349,12 @@ impl Auth {
                 Ok(self.member(*id))
             }
             Actor::Local { .. } => Ok(caller),
-            // Nobody calls with these identities.
+            // These actors never make calls.
             Actor::Cluster | Actor::Founder => Err(not_a_coordinator()),
         }
     }
 
-    /// The row of a token; none if this member cannot say whether there is one.
+    /// Looks up a token. `None` if this member cannot tell whether it exists.
     async fn token_row(&self, id: TokenId, wall: jiff::Timestamp) -> Result<Option<TokenRow>, TurnedAway> {
         let look = |state: &State| {
             let visit = state.visits().get(&id);
@@ -402,7 +401,7 @@ impl Auth {
         let checked = match row {
             TokenRow::Unknown => Err("it is unknown; perhaps it belongs to another cluster"),
             TokenRow::Found(found) if found.is(&token) => {
-                // A page that is still open goes on asking when its session has ended.
+                // An open page keeps polling after its session has ended. That is no brute-force attempt.
                 is_guess = found.visit.is_none();
                 found.role().map(|role| (found, role))
             }
@@ -431,7 +430,7 @@ impl Auth {
         }
     }
 
-    /// Refuses to look at what comes from where too much failed lately.
+    /// Throttles an address with too many recent authentication failures.
     pub(crate) fn check_guesses(&self, place: Option<Place>, token: Option<TokenId>) -> Result<(), TurnedAway> {
         let Some(place) = place else {
             return Ok(());
@@ -455,7 +454,7 @@ impl Auth {
         ))
     }
 
-    /// Notes that something that was shown was not good.
+    /// Counts an authentication failure against the peer's address.
     pub(crate) fn note_failure(&self, peer: &PeerInfo) {
         if let Some(place) = place(peer) {
             self.guesses().failed(place, self.now_ms());
@@ -463,14 +462,13 @@ impl Auth {
     }
 }
 
-/// Whether a worker asks for its own next certificate. An expired one allows nothing else. `rpc/join` checks whether it
-/// is the worker's newest one.
+/// Whether a worker is renewing its own certificate. An expired one allows nothing else. `rpc/join` checks that it is the worker's newest.
 fn is_own_renewal(access: Access, certificate: &PeerCertificate, names_caller: bool) -> bool {
     access == Access::With(Permission::Renew) && certificate.name.role == NodeRole::Worker && !names_caller
 }
 
-/// The place for counting a caller's failures. None for the local user, and for coordinators, which pass on the
-/// failures of others. An expired certificate makes nobody a node.
+/// The address against which a caller's failures count. `None` for the local user, and for coordinators, which forward others' failures.
+/// A peer with an expired certificate does not count as a node.
 pub(crate) fn place(peer: &PeerInfo) -> Option<Place> {
     match peer {
         PeerInfo::Remote { address, .. } if !peer.is_node(jiff::Timestamp::now().as_second()) => {
@@ -480,7 +478,7 @@ pub(crate) fn place(peer: &PeerInfo) -> Option<Place> {
     }
 }
 
-/// Why no answer can be had from this member.
+/// The `Unavailable` status for a node error, with the leader's address if known.
 pub(crate) fn unavailable(handle: &Handle, error: &NodeError) -> Status {
     let leader = match error {
         NodeError::NotLeader(Some(leader)) => handle.read(|state| address(state, *leader)),
@@ -512,8 +510,7 @@ fn not_good(hint: &str) -> TurnedAway {
     TurnedAway::new(Denied::Token, Code::Unauthenticated, NOT_GOOD, hint)
 }
 
-/// The clock that decides whether a token has expired. The state's clock stands still without new entries, so this
-/// machine's wall clock counts, too. It does not count while a person has to confirm the clock.
+/// The time for token expiry. The state's clock stops without new entries, so this host's wall clock counts too, unless it awaits confirmation.
 fn expiry_clock(state: &State, wall: jiff::Timestamp) -> Time {
     if state.marks().clock_is_doubted() {
         state.now()
@@ -536,7 +533,7 @@ fn good(row: &Token, now: Time) -> Result<String, &'static str> {
     Ok(role.clone())
 }
 
-/// The one header that a token is looked for in.
+/// Copies only the authorization header, the one place where a token is accepted.
 fn only_authorization(headers: &HeaderMap) -> HeaderMap {
     let mut only = HeaderMap::new();
     if let Some(value) = headers.get(http::header::AUTHORIZATION) {

@@ -1,18 +1,18 @@
-//! The identity on the other side of a call.
+//! The identity of a call's sender.
 
 use tresor_vocabulary::ids::TokenId;
 
 use crate::state::entry::Actor;
 
-/// Who calls, as the authentication layer found out. Coordinators hand it on to the leader in this form.
+/// An authenticated caller. Coordinators forward it to the leader in this form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
-    /// For the log.
+    /// The identity that log entries record.
     pub actor: Actor,
-    /// For people: the token's name, the node's name.
+    /// The display name of the token or node.
     pub name: String,
-    /// What it may (role name of a token: admin, operator, restorer, auditor, read-only; or worker, coordinator, local).
+    /// A token's role (admin, operator, restorer, auditor, read-only), or worker, coordinator or local.
     pub role: String,
-    /// The browser, if one is signed in with the actor's token.
+    /// The browser session, if one is signed in with the actor's token.
     pub(crate) visit: Option<TokenId>,
 }

@@ -1,4 +1,4 @@
-//! Connections that the server can cut. When it has waited long enough at its end, it closes those that are still open.
+//! Connections that the server can abort. At shutdown, it closes those that are still open after a grace period.
 
 use std::io;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use tokio::time::{Duration, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-/// A stream that fails from some moment on.
+/// A stream that fails after a cancellation or a deadline.
 pub(crate) struct Cuttable<S> {
     stream: S,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -30,7 +30,7 @@ impl<S> Cuttable<S> {
         }
     }
 
-    /// Fails also after `time`, and gives back `permit` when it is dropped.
+    /// Also fails after `time`, and releases `permit` on drop.
     pub(crate) fn limited(self, time: Duration, permit: OwnedSemaphorePermit) -> Self {
         Self {
             end: Some(Box::pin(tokio::time::sleep(time))),

@@ -23,34 +23,34 @@ use crate::state::{State, Subject};
 use crate::view::fields;
 use crate::view::status::Census;
 
-/// An answer of many messages.
+/// A streaming response.
 pub(crate) type Pieces<T> = BoxStream<'static, Result<T, Status>>;
 
-/// What handlers stand on. Cheap to clone.
+/// The context that all handlers share. Cheap to clone.
 #[derive(Clone)]
 pub struct Services {
     pub handle: Handle,
-    /// What the leader knows of workers. Never locked while the state is being read: another task may do it the other way round.
+    /// What the leader knows of workers. Do not read the state while holding this lock: other tasks lock the state first.
     pub presence: Arc<Mutex<Presence>>,
     pub clock: Arc<dyn Clock>,
     pub key: Arc<ClusterKey>,
-    /// The time zone of policies that name none, by its IANA name.
+    /// The IANA name of the default time zone for policies.
     pub zone: Arc<str>,
     plans: Arc<Mutex<Plans>>,
-    /// Held from the choice of a job for a worker until the log has the lease. Otherwise a thousand workers that wake
+    /// Held from choosing a job for a worker until the log has the lease. Otherwise a thousand workers that wake
     /// at once would all get the same job. Also held while a job with a limit is queued, until the log has both.
     pub(crate) turn: Arc<tokio::sync::Mutex<()>>,
-    /// Of jobs that were asked for here.
+    /// The traces of jobs that were requested through this coordinator.
     pub(crate) traces: Arc<Traces>,
-    /// Disks that workers are asked to look at.
+    /// Pending host probes.
     pub(crate) looks: Arc<Looks>,
-    /// Keys that commands lend to the node of their home.
+    /// Keys that commands lend to the standalone node.
     pub(crate) lent: Arc<LentKeys>,
-    /// The newest look at all items. Locked while one is made.
+    /// The cached status of all items. Locked while it is recomputed.
     pub(crate) census: Arc<tokio::sync::Mutex<Option<Arc<Census>>>>,
 }
 
-/// The id of the thing that a change was about. The caller's key may have been that of another change, about a thing of another kind.
+/// The id of a change's subject. Fails if the caller's idempotency key belongs to a change with another kind of subject.
 macro_rules! changed {
     ($kind:ident, $about:expr) => {
         match $about {
@@ -84,17 +84,17 @@ impl Services {
         }
     }
 
-    /// The cluster's clock as it is about now.
+    /// The approximate current time on the cluster's clock.
     pub fn now(&self, state: &State) -> Time {
         self.clock.now(state)
     }
 
-    /// What is known of workers, to be read or changed in place.
+    /// Locks the presence table.
     pub fn known(&self) -> MutexGuard<'_, Presence> {
         self.presence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A copy of what is known about workers. It is small, because it has only workers and running jobs.
+    /// A copy of the presence table. It is small, because it has only workers and running jobs.
     pub fn presence(&self) -> Presence {
         self.known().clone()
     }
@@ -103,7 +103,7 @@ impl Services {
         answer.map(Response::new).map_err(|refused| self.status(&refused))
     }
 
-    /// The status that refuses a call, with the leader's address as the state knows it.
+    /// Converts a refusal to a gRPC status, with the leader's address from the state.
     pub fn status(&self, refused: &Refused) -> Status {
         self.handle.read(|state| {
             let leader = refused.leader().and_then(|leader| state.members().get(&leader));
@@ -111,7 +111,7 @@ impl Services {
         })
     }
 
-    /// The platform's key of a vault, as the log has it. The copy in a message is dropped with that, and not wiped: the wire's buffers are not ours.
+    /// Unwraps the platform's key of a vault from the log. A message's copy is dropped without zeroizing, because the transport owns those buffers.
     pub(crate) fn logged_key(&self, vault: VaultId, wrapped: &[u8]) -> Answer<bytes::Bytes> {
         if wrapped.is_empty() {
             return Err(Refused::Busy("nobody lends the key of the vault now"));
@@ -121,9 +121,9 @@ impl Services {
         Ok(bytes::Bytes::copy_from_slice(&secret))
     }
 
-    /// Looks at the state and its policies, which are ready to be asked: shortly, since others wait for them.
+    /// Runs `look` on the state and its compiled policies. Keep `look` short, because it blocks other callers.
     pub(crate) fn with_plans<T>(&self, look: impl FnOnce(&State, &Plans) -> T) -> T {
-        // A plan is made completely or not at all.
+        // Poisoning is harmless: a plan is built completely or not at all.
         let mut plans = self.plans.lock().unwrap_or_else(PoisonError::into_inner);
         self.handle.read(|state| {
             plans.refresh(state);
@@ -135,13 +135,13 @@ impl Services {
         self.with_plans(|_, plans| plans.clone())
     }
 
-    /// Looks at the state, once it is as new as the question.
+    /// Reads the state after a read barrier, so that it is at least as new as the request.
     pub async fn look<T>(&self, look: impl FnOnce(&State) -> Answer<T>) -> Answer<T> {
         self.handle.barrier().await?;
         self.handle.read(look)
     }
 
-    /// Looks at all of the state, once it is as new as the question, on a thread that may take its time.
+    /// Like `look`, but on a blocking thread, for long scans.
     pub(crate) async fn look_long<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Self, &State) -> T + Send + 'static,
@@ -153,8 +153,8 @@ impl Services {
             .map_err(|_| Refused::Bug("a look at the state panicked"))
     }
 
-    /// Makes a change only once for its key. `build` finds out what the request means, and returns the command. It is not called if the change
-    /// was made already, because names may mean something else by now. Returns the subject of the change, from now or from the first time.
+    /// Applies a change at most once per idempotency key, and returns its subject. `build` resolves the request into a command.
+    /// A retry does not call `build`, because names may resolve differently by now.
     pub(crate) async fn change(
         &self,
         caller: &Caller,
@@ -190,18 +190,18 @@ impl Services {
     }
 }
 
-/// The subject of a change that was made under this key already. Only successful changes are remembered, and refused ones are checked again.
+/// The subject of an earlier change under this key. Only successful changes are remembered, so rejected ones are checked again.
 pub(crate) fn made_before(state: &State, kind: Kind, key: &IdempotencyKey) -> Option<Subject> {
     Some(state.answer(key, kind as u8)?.about)
 }
 
-/// As which of these kinds a change was made under this key already. The request is not read again then, because its names may mean something else by now.
+/// Which of these kinds an earlier change under this key had. The request is then not resolved again, as its names may have changed meaning.
 pub(crate) fn kind_before(state: &State, kinds: &[Kind], key: &IdempotencyKey) -> Option<Kind> {
     let mut kinds = kinds.iter().copied();
     kinds.find(|kind| made_before(state, *kind, key).is_some())
 }
 
-/// The caller and the message of a request. Without a known caller, nobody has checked whether they may.
+/// Splits a request into caller and message. A missing caller is a bug, because the request was then never authorised.
 pub(crate) fn opened<T>(request: Request<T>) -> Result<(Caller, T), Status> {
     let (_, extensions, message) = request.into_parts();
     match extensions.get::<Caller>() {

@@ -1,6 +1,6 @@
-//! Passes calls on to the leader, with unchanged headers and bodies in both directions.
+//! Forwards calls to the leader, with unchanged headers and bodies in both directions.
 //!
-//! Such a call is marked and never passed on again. Otherwise it could go round in circles while members disagree about the leader.
+//! A forwarded call is marked and never forwarded again. Otherwise it could loop while members disagree about the leader.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,29 +16,27 @@ use tresor_vocabulary::ids::{MemberId, TokenId};
 use super::caller::Caller;
 use crate::state::entry::Actor;
 
-/// Names the caller of a call that was handed on.
+/// Names the original caller of a forwarded call.
 pub(crate) const CALLER: HeaderName = HeaderName::from_static("tresor-caller-bin");
-/// Says that a call was handed on.
 pub(crate) const FORWARDED: HeaderName = HeaderName::from_static("tresor-forwarded");
-/// The header with the end of the caller's certificate. The leader sees only the certificate of the coordinator that passes the call on.
+/// Carries the expiry of the caller's certificate. The leader sees only the forwarding coordinator's certificate.
 const CERTIFICATE_END: HeaderName = HeaderName::from_static("tresor-certificate-end");
-/// How many connections to the leader there are. A server accepts 256 calls on each, and every one of a thousand
-/// workers may wait for work through this member.
+/// Connections to the leader. A server accepts 256 calls on each, and a thousand workers may all poll for work through this member.
 const CONNECTIONS: usize = 8;
-/// The form of a named caller.
+/// The format tag of an encoded caller.
 const FORM: u8 = 1;
-/// The form of one whose browser is signed in.
+/// The format tag of a caller with a browser session.
 const VISIT_FORM: u8 = 2;
-/// Longest name of a caller that is read.
+/// Maximum size of the caller header.
 const CALLER_BYTES_MAX: usize = 4096;
 
-/// When the certificate ends that the caller of a request showed, Unix seconds. Among the extensions of the request, if it is known.
+/// The expiry of the caller's certificate, in Unix seconds. It is a request extension, if known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CertificateEnd(pub i64);
 
 impl CertificateEnd {
-    /// Reads what a request's headers say about its caller, and removes it. The request came from `peer` and was
-    /// admitted. The headers count only from a coordinator, which shows its own certificate whoever called.
+    /// Removes the expiry header from an admitted request, and returns the caller's expiry.
+    /// The header is trusted only from a coordinator, which presents its own certificate for all calls that it forwards.
     pub(crate) fn take(headers: &mut HeaderMap, peer: &PeerInfo) -> Option<Self> {
         let said = headers.remove(CERTIFICATE_END);
         let certificate = peer.certificate()?;
@@ -61,7 +59,7 @@ fn write(headers: &mut HeaderMap, caller: &Caller) {
     headers.insert(CALLER, value);
 }
 
-/// The caller in the headers, if it is readable. The function's caller has to know whether to believe it.
+/// Decodes the caller header. This does not check whether the sender may be trusted.
 pub(crate) fn read(headers: &HeaderMap) -> Option<Caller> {
     let mut values = headers.get_all(CALLER).iter();
     let value = values.next()?;
@@ -117,7 +115,7 @@ impl Forwarder {
     }
 
     fn channel(&self, leader: MemberId, address: &str) -> Result<Channel, ConnectError> {
-        // Channels are made under this lock, and connect later.
+        // Channels are created under this lock, and connect lazily.
         let mut to = self.to.lock().unwrap_or_else(PoisonError::into_inner);
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % CONNECTIONS;
         if let Some(to) = to.as_ref().filter(|to| to.leader == leader && to.address == address) {
@@ -147,8 +145,8 @@ impl Forwarder {
         Ok(channel)
     }
 
-    /// Passes a call on to `leader` for `caller`. `caller` is none if the leader checks the token, or if the call needs none.
-    /// Fails if there is no connection, or if it breaks before the answer begins. Then the call may have happened or not.
+    /// Forwards a call to `leader`. `caller` is `None` if the leader checks the token, or if the call needs none.
+    /// Fails if there is no connection, or if it breaks before the response begins. The call may then have taken effect or not.
     pub(crate) async fn forward(
         &self,
         request: Request<Body>,
@@ -169,7 +167,7 @@ impl Forwarder {
             headers.insert(CERTIFICATE_END, HeaderValue::from(*ends));
         }
         if let Some(caller) = caller {
-            // The leader trusts us, so the secret need not travel on.
+            // The leader trusts this coordinator, so do not forward the secret.
             headers.remove(http::header::AUTHORIZATION);
             write(headers, caller);
         }
@@ -189,7 +187,6 @@ pub(crate) enum ForwardError {
 pub(crate) mod testing {
     use super::*;
 
-    /// Headers of a call that is handed on.
     pub(crate) fn naming(caller: &Caller) -> HeaderMap {
         let mut headers = HeaderMap::new();
         write(&mut headers, caller);

@@ -1,4 +1,4 @@
-//! Stands before every service. It decides who calls, whether they may, who answers, and how long that may take.
+//! Middleware for every service: authentication, authorisation, forwarding to the leader, and timeouts.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -25,18 +25,18 @@ use super::metrics::{Denied, Metrics};
 use super::permissions::{self, Access};
 use crate::node::{Handle, Leadership};
 
-/// How long a call may take until its answer begins. The longest waits 30 s for work, and then 10 s for a majority.
+/// The timeout until a response begins. The longest call waits 30 s for work, and then 10 s for a quorum.
 const CALL_TIME: Duration = Duration::from_secs(60);
 /// How long a call waits if there is no leader. Elections take a second or two.
 const LEADER_TIME: Duration = Duration::from_secs(5);
-/// How long to hold a call that could not be passed on, before its caller hears that it should ask again. A new leader ends this earlier. Each of
-/// [`AWAY_SPREAD`] callers waits a little longer than the one before, so that they do not come back together. Callers wait far longer for an answer.
+/// The delay before a call that could not be forwarded is told to retry. A new leader ends it early. The delay is staggered over
+/// [`AWAY_SPREAD`] callers, so that they do not retry together. Client timeouts are far longer.
 const AWAY_TIME: Duration = Duration::from_millis(100);
 const AWAY_STEP: Duration = Duration::from_millis(10);
 const AWAY_SPREAD: u32 = 16;
-/// A joining node's token is in its request, so check the result here.
+/// A joining node's token is in the request body, so the gate counts its failures from the response.
 const JOIN: &str = "/tresor.v1.Join/Join";
-/// The calls of coordinators among themselves last as long as a connection.
+/// Calls between coordinators last as long as their connection.
 const PEER: &str = "/tresor.v1.Peer/";
 
 pub struct Gate {
@@ -45,9 +45,9 @@ pub struct Gate {
     forwarder: Forwarder,
     metrics: Arc<Metrics>,
     stopping: CancellationToken,
-    /// The term of the leader that was found to be away last.
+    /// The term of the leader that was last found unreachable.
     unreached: AtomicU64,
-    /// Counts callers that waited for another leader, to spread them.
+    /// Counts callers that waited for another leader, to stagger them.
     waits: AtomicU32,
 }
 
@@ -99,7 +99,7 @@ impl Gate {
         response
     }
 
-    /// Who calls, among the extensions of the request; and whether another member handed it on.
+    /// Authenticates the call, and stores the caller in the request's extensions. Also returns whether the call was forwarded.
     async fn admit(
         &self,
         path: &str,
@@ -112,7 +112,7 @@ impl Gate {
         }
         let wall = jiff::Timestamp::now();
         let identity = self.auth.admit(access, request.headers(), peer, wall).await?;
-        // Services know the caller only from here.
+        // Strip the forwarding headers, so that services learn the caller only from the extensions.
         let headers = request.headers_mut();
         let shown = CertificateEnd::take(headers, peer);
         headers.remove(forward::CALLER);
@@ -158,7 +158,7 @@ impl Gate {
             response
         };
         if path.starts_with(PEER) {
-            // Such a call has no end of its own.
+            // Peer calls have no timeout.
             return tokio::select! {
                 response = work => response,
                 () = self.stopping.cancelled() => {
@@ -178,7 +178,7 @@ impl Gate {
         })
     }
 
-    /// Who leads; waits a little where nobody is known to.
+    /// The current leadership. Waits briefly if no leader is known.
     async fn leadership(&self) -> Leadership {
         let mut leadership = self.handle.leadership();
         let known = leadership.wait_for(|lead| lead.leader.is_some());
@@ -190,13 +190,13 @@ impl Gate {
         }
     }
 
-    /// Waits a moment for another leader. A caller that asks again at once would only be refused again.
+    /// Waits briefly for another leader. An immediate retry would only fail again.
     async fn wait_for_another(&self, lead: Leadership) {
         let mut leadership = self.handle.leadership();
         let changed =
             leadership.wait_for(|now| now.leader.is_some() && (now.leader, now.term) != (lead.leader, lead.term));
         let turn = self.waits.fetch_add(1, Ordering::Relaxed) % AWAY_SPREAD;
-        // However it ends, the caller hears that it should ask again.
+        // The caller is told to retry, whether or not the leader changed.
         let _ = tokio::time::timeout(AWAY_TIME + AWAY_STEP * turn, changed).await;
     }
 
@@ -222,7 +222,7 @@ impl Gate {
         match self.forwarder.forward(request, leader, &address, caller.as_ref()).await {
             Ok(response) => response,
             Err(error) => {
-                // Callers repeat this until there is another leader. So log one line for each coordinator that is away.
+                // Callers retry until there is another leader. So log at info level only once per term.
                 let is_news = self.unreached.swap(lead.term, Ordering::Relaxed) != lead.term;
                 {
                     let error = &error as &dyn std::error::Error;
@@ -240,7 +240,7 @@ impl Gate {
     }
 }
 
-/// The code of an answer as far as its head says: of a stream, how it began.
+/// The gRPC code from the response headers. For a stream, this shows only how it began.
 fn code(response: &Response<Body>) -> Code {
     Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code())
 }
@@ -275,7 +275,7 @@ where
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        // First find out who calls. The service's own check comes with the call.
+        // Authentication comes first. The inner service's readiness is checked with the call.
         Poll::Ready(Ok(()))
     }
 

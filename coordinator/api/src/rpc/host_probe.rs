@@ -1,7 +1,7 @@
-//! Lets a worker look at what only its host has: disks, before somebody protects an item, and the place that a restore would write to.
+//! Has a worker probe its host: the disks of an item that is about to be protected, or the target of a restore.
 //!
-//! If a worker asks for work, the answer may be something to look at, and the worker reports in another call. Only the leader knows about these looks, and nothing depends
-//! on them. If no worker can look at an item's disks, its first backup asks the person.
+//! A probe travels in the response to a lease poll, and the worker reports in another call. Only the leader knows about probes, and nothing
+//! depends on them. If no worker can probe an item's disks, its first backup asks the user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,11 +12,11 @@ use tokio::sync::{Notify, oneshot};
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
 
-/// How long a request to protect an item waits for a look at its disks. A worker asks for work several times a second, and takes at most two seconds.
+/// The timeout of a disk probe. A worker polls several times a second, and takes at most two seconds.
 pub(crate) const DISKS_PATIENCE: Duration = Duration::from_secs(4);
-/// How long somebody waits to hear what a restore would do. A worker takes at most twenty seconds.
+/// The timeout of a restore preview. A worker takes at most twenty seconds.
 pub(crate) const PLAN_PATIENCE: Duration = Duration::from_secs(24);
-/// Looks that are waited for at a time; for one more nobody is asked.
+/// Maximum pending probes. Further requests get no probe.
 const LOOKS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -25,14 +25,14 @@ pub(crate) struct Looks {
     news: Notify,
 }
 
-/// What a worker can look at.
+/// A worker's probe capabilities.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Can {
-    /// Disks.
+    /// It can probe disks.
     pub look: bool,
-    /// Where a restore would write.
+    /// It can preview a restore.
     pub(crate) plan: bool,
-    /// The files of points.
+    /// It can read the files of points.
     pub(crate) files: bool,
 }
 
@@ -47,7 +47,7 @@ impl Can {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// What workers said that they can do, when they asked for work last.
+    /// The capabilities from each worker's last poll.
     able: BTreeMap<WorkerId, Can>,
     waiting: BTreeMap<u64, Waiting>,
     last: u64,
@@ -55,14 +55,14 @@ struct Known {
 
 #[derive(Debug)]
 struct Waiting {
-    /// Who can look at it.
+    /// The workers that may take this probe.
     workers: BTreeSet<WorkerId>,
     what: v1::Look,
     looks: Option<WorkerId>,
     answer: Option<oneshot::Sender<v1::ReportLookRequest>>,
 }
 
-/// Forgets a look when nobody waits for it any more.
+/// Removes a probe when its requester stops waiting.
 struct Forget<'a>(&'a Looks, u64);
 
 impl Drop for Forget<'_> {
@@ -73,11 +73,11 @@ impl Drop for Forget<'_> {
 
 impl Looks {
     fn known(&self) -> MutexGuard<'_, Known> {
-        // Every change of it is one step.
+        // Poisoning is harmless: each update is a single step.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets one of these workers look at something. None if no worker can, or none did in time.
+    /// Has one of these workers run a probe. `None` if no worker can, or none responded in time.
     pub(crate) async fn ask(
         &self,
         workers: &BTreeSet<WorkerId>,
@@ -108,19 +108,19 @@ impl Looks {
         tokio::time::timeout(patience, answered).await.ok()?.ok()
     }
 
-    /// Workers that can read the files of points, as they said when they asked for work last.
+    /// Workers that can read the files of points, according to their last poll.
     pub(crate) fn file_workers(&self) -> BTreeSet<WorkerId> {
         let known = self.known();
         let able = known.able.iter().filter(|(_, can)| can.files);
         able.map(|(worker, _)| *worker).collect()
     }
 
-    /// Comes when there is something new to look at; of what comes after this call nothing is missed.
+    /// Resolves when a probe is added. No probe that is added after this call is missed.
     pub(crate) fn news(&self) -> Notified<'_> {
         self.news.notified()
     }
 
-    /// What a worker is to look at that asks for work.
+    /// Assigns a pending probe to a polling worker.
     pub(crate) fn take(&self, worker: WorkerId, can: Can) -> Option<v1::Look> {
         let mut known = self.known();
         known.able.insert(worker, can);
@@ -132,12 +132,12 @@ impl Looks {
         Some(next.what.clone())
     }
 
-    /// Hands on what a worker found. Of a look that nobody waits for, or that is another's, nothing is taken.
+    /// Delivers a probe's result. It is dropped if the requester is gone, or if another worker has the probe.
     pub(crate) fn report(&self, worker: WorkerId, found: v1::ReportLookRequest) {
         let mut known = self.known();
         let of_worker = known.waiting.get_mut(&found.id).filter(|of| of.looks == Some(worker));
         if let Some(answer) = of_worker.and_then(|of| of.answer.take()) {
-            // The caller may have gone just now.
+            // The requester may have just given up.
             let _ = answer.send(found);
         }
     }

@@ -1,5 +1,5 @@
-//! Serves monitoring: whether this process lives and is ready, and its metrics. It shows no secrets, changes nothing, and
-//! has no tokens, so whoever can connect may read. Therefore it listens on loopback, unless somebody decides otherwise.
+//! Serves liveness, readiness and metrics endpoints. They are read-only, show no secrets, and have no authentication.
+//! So the server listens on loopback by default.
 //!
 //! ```text
 //! /healthz   200 as long as the process lives: restart it when it does not, or when it does not answer
@@ -26,29 +26,20 @@ use tokio_util::sync::CancellationToken;
 use super::connection::Cuttable;
 use super::metrics::process;
 
-/// Connections at once: some scrapers, some probes.
+/// Maximum concurrent connections, enough for a few scrapers and probes.
 const CONNECTIONS_MAX: usize = 64;
-/// How long one lasts: a scraper that keeps one open for longer connects again.
+/// Maximum lifetime of a connection. A scraper then reconnects.
 const CONNECTION_TIME: Duration = Duration::from_secs(300);
 
-/// A process that is watched.
+/// A monitored process.
 pub trait Watched: Send + Sync + 'static {
-    /// Whether it lives.
-    ///
-    /// # Errors
-    /// Why it is to be started again.
+    /// The liveness check. The error says why the process should be restarted.
     fn is_alive(&self) -> Result<(), String>;
 
-    /// Whether it is of use now.
-    ///
-    /// # Errors
-    /// Why not.
+    /// The readiness check.
     fn is_ready(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Its numbers, in Prometheus' text format.
-    ///
-    /// # Errors
-    /// Why it cannot say them.
+    /// Metrics in Prometheus' text format.
     fn metrics(&self) -> BoxFuture<'_, Result<String, String>>;
 }
 
@@ -83,7 +74,7 @@ async fn metrics(Shared(pages): Shared<Pages>) -> Response {
     }
 }
 
-/// Accepts some connections at a time, each for some time.
+/// A listener that limits the number and lifetime of connections.
 struct Limited {
     listener: TcpListener,
     room: Arc<Semaphore>,
@@ -97,7 +88,7 @@ impl Listener for Limited {
     async fn accept(&mut self) -> (Self::Io, SocketAddr) {
         let permit = Arc::clone(&self.room).acquire_owned().await;
         let permit = permit.expect("nobody closes it");
-        // axum's own listener waits and tries again if the system cannot accept.
+        // axum's own listener waits and retries if `accept` fails.
         let (stream, address) = Listener::accept(&mut self.listener).await;
         let stream = Cuttable::new(stream, self.cut.clone()).limited(CONNECTION_TIME, permit);
         (stream, address)
@@ -108,10 +99,7 @@ impl Listener for Limited {
     }
 }
 
-/// Serves the pages until `stop` is cancelled, and closes what is left when `cut` is.
-///
-/// # Errors
-/// When the listener fails.
+/// Serves the endpoints until `stop` is cancelled. Cancelling `cut` aborts the remaining connections.
 pub async fn serve(
     listener: TcpListener,
     watched: Arc<dyn Watched>,

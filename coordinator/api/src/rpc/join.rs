@@ -1,19 +1,19 @@
-//! Makes a process a node, and renews a node's certificate.
+//! Joins nodes to the cluster, and renews their certificates.
 //!
-//! The log decides first: one entry uses up the token and gives a number. Then the certificate for that number is made.
-//! So no certificate has a name that the log does not know, and a token makes no more nodes than it may, whoever leads.
-//! If an answer is lost, the node asks again with the same key. It gets the same number, and another certificate for it.
+//! First one log entry consumes the token and assigns a node id. Then the certificate for that id is issued.
+//! So every certificate names a node that the log knows, and no token exceeds its uses, even across leader changes.
+//! If a response is lost, the node retries with the same key. It gets the same id, and another certificate for it.
 //!
-//! ◆ **Who may renew.** The caller must have proved, in this connection's handshake, that they have the private key of
-//! the node's present certificate. Machines may rest for longer than a certificate lasts, so a worker's expired
-//! certificate counts here, too. These rules keep an old copy of a worker's disk from being useful for ever:
+//! ◆ **Who may renew.** The caller must have proved, in this connection's handshake, that they have the private key of the node's current
+//! certificate. Hosts may be off for longer than a certificate lasts, so a worker's expired certificate is accepted here, too.
+//! These rules keep an old copy of a worker's disk from being useful for ever:
 //!
-//! 1. A removed worker is refused by its number. The handshake does that, and this code does it again with a log that is up to date.
-//! 2. An expired certificate renews nothing if its worker has used a newer one, or if it was made while a clock was ahead. The log knows the newest
-//!    certificate that each worker has used ([`crate::state::certificates`]). So this holds whoever leads, and after all coordinators were off.
-//! 3. The new certificate is for the key that signed the request. Whoever repeats a request that they saw gets a certificate without its key.
+//! 1. A removed worker is rejected by its id. The handshake checks that, and this code checks it again against an up-to-date log.
+//! 2. An expired certificate renews nothing if its worker has used a newer one, or if it was issued while a clock was ahead. The log knows each
+//!    worker's newest used certificate ([`crate::state::certificates`]). So this holds across leader changes and full cluster restarts.
+//! 3. The new certificate is for the key that signed the request. A replayed request yields a certificate whose private key the attacker lacks.
 //!
-//! A coordinator has the authority, and renews its own certificate (`process`). An expired one allows nothing.
+//! A coordinator has the CA, and renews its own certificate (`process`). An expired one allows nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,20 +42,20 @@ use crate::state::reply::Reply;
 use crate::state::rows::TokenUse;
 use crate::view::convert;
 
-/// What everybody hears whose token is not good.
+/// The message for every rejected join token.
 const NOT_GOOD: &str = "this cluster does not accept the join token";
 
 #[derive(Clone)]
 pub(crate) struct JoinService {
     services: Services,
     key: ClusterKey,
-    /// One change of the members at a time.
+    /// Serialises membership changes.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug)]
 enum NotJoined {
-    /// The token is not good; the hint says what is wrong with it.
+    /// The token is invalid; the hint says why.
     Token(&'static str),
     Refused(Refused),
 }
@@ -66,7 +66,7 @@ impl<E: Into<Refused>> From<E> for NotJoined {
     }
 }
 
-/// What a join token is for, as the state says. Whether it still has uses is the log's to say: of a request that is repeated, it has been used up already.
+/// Validates a join token and returns its role. The log checks the remaining uses, because a retried request has already consumed one.
 fn check(state: &State, token: &JoinToken, now: Time) -> Result<Role, &'static str> {
     let row = state
         .tokens()
@@ -89,7 +89,7 @@ fn check(state: &State, token: &JoinToken, now: Time) -> Result<Role, &'static s
         .map_err(|_| "it is for a kind of machine that this program does not know")
 }
 
-/// The key of a joining node's change. It follows from the caller's key, the token and the node, so nobody gets another node's number by repeating a key.
+/// A join's idempotency key. It is derived from the caller's key, the token and the node, so a replayed key cannot get another node's id.
 fn key(token: TokenId, request: &v1::JoinRequest) -> Answer<IdempotencyKey> {
     if request.idempotency_key.len() != 16 {
         let rule = "must have 16 bytes, drawn at random for each joining";
@@ -105,7 +105,7 @@ fn key(token: TokenId, request: &v1::JoinRequest) -> Answer<IdempotencyKey> {
     Ok(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
-/// Whether a text is a host and a port that others can use.
+/// Checks that `text` is a `host:port` that other nodes can connect to.
 fn check_address(text: &str) -> Answer<()> {
     match text.parse::<Address>() {
         Ok(address) if !address.is_unspecified() => Ok(()),
@@ -116,7 +116,7 @@ fn check_address(text: &str) -> Answer<()> {
     }
 }
 
-/// By which names programs of others find a node: a worker that serves points. It is known by its own name until it has registered.
+/// The host names for a worker's certificate, which clients of NBD exports check. Until it registers, a worker has only its own name.
 fn hosts_of(state: &State, role: Role, id: u64) -> Vec<String> {
     let Some(row) = state.workers().get(&WorkerId(id)).filter(|_| role == Role::Worker) else {
         return Vec::new();
@@ -132,7 +132,7 @@ fn hosts_of(state: &State, role: Role, id: u64) -> Vec<String> {
 }
 
 impl JoinService {
-    /// Serves with the cluster key, which opens the authority.
+    /// `key` is the cluster key, which unwraps the CA's key.
     pub(crate) fn new(services: Services, key: ClusterKey) -> Self {
         Self {
             services,
@@ -148,7 +148,7 @@ impl JoinService {
         }
     }
 
-    /// The authority of the cluster. It is opened for each certificate and dropped after it: nodes join seldom.
+    /// Opens the cluster's CA. Joins are rare, so it is opened for each certificate and then dropped.
     fn authority(&self) -> Answer<Authority> {
         let doing = "open the cluster's authority";
         let handle = &self.services.handle;
@@ -159,7 +159,7 @@ impl JoinService {
         Authority::open(&wrapped, &self.key).map_err(Refused::secrets(doing))
     }
 
-    /// A certificate for a node that the log knows.
+    /// Issues a certificate for a node that the log knows.
     fn issue(&self, csr: &[u8], role: Role, id: u64) -> Answer<(Authority, Vec<u8>)> {
         let authority = self.authority()?;
         let name = PeerName {
@@ -189,7 +189,7 @@ impl JoinService {
             .parse()
             .map_err(|_| NotJoined::Token("it is incomplete; copy all of it, beginning with tresor_join_"))?;
         let handle = &self.services.handle;
-        // Another leader made it a moment ago, so it may not be applied here yet.
+        // Another leader may have just created the token, so it may not be applied here yet.
         handle.barrier().await?;
         let checked = handle.read(|state| {
             let now = self.services.now(state);
@@ -206,7 +206,7 @@ impl JoinService {
                 return Err(NotJoined::Token(hint));
             }
         };
-        // Check this first, so that a request that the authority would refuse uses up no token. Nobody has the number 0, and this certificate is thrown away.
+        // Validate the CSR first, so that a bad one consumes no token. No node has id 0, and this certificate is discarded.
         self.issue(&request.csr, role, 0)?;
         let key = key(token.id, &request)?;
         // Use this coordinator's name, because it has checked the token, and the caller has no name yet.
@@ -230,7 +230,7 @@ impl JoinService {
         let Reply::Made(id) = applied.reply else {
             return Err(Refused::Bug("a joining was answered with something else").into());
         };
-        // A repeated request may be older than the node's removal.
+        // The node may have been removed before this retry.
         self.check_present(role, id)?;
         if role == Role::Coordinator {
             self.add_members(MemberId(id)).await?;
@@ -266,8 +266,8 @@ impl JoinService {
         })
     }
 
-    /// Makes Raft members of all coordinators that the log knows and Raft does not, up to this one, by their numbers. Raft accepts them only
-    /// in this order. After a repeated request this one may be a member already, and an earlier one may have lost its leader in between.
+    /// Adds the log's coordinators up to `up_to` to Raft, in id order, because Raft accepts no other order.
+    /// On a retry `up_to` may be a member already. A leader change may also have interrupted an earlier join.
     async fn add_members(&self, up_to: MemberId) -> Answer<()> {
         let _turn = self.turn.lock().await;
         let handle = &self.services.handle;
@@ -303,7 +303,7 @@ impl JoinService {
         }
     }
 
-    /// Whether a worker may renew its certificate that ends then: see [`may_renew`].
+    /// Checks that a worker may renew its certificate with this expiry: see [`may_renew`].
     fn check_newest(&self, id: WorkerId, CertificateEnd(ends): CertificateEnd) -> Answer<()> {
         let now = self.services.clock.wall().timestamp().as_second();
         let newest = self.services.handle.read(|state| state.newest_certificate(id));
@@ -321,7 +321,7 @@ impl JoinService {
             Actor::Member(id) => (Role::Coordinator, id.0),
             other => return Err(denied(format!("{other} is no node"))),
         };
-        // A removal that another leader has acknowledged counts here.
+        // Catch up, so that a removal that another leader acknowledged applies here.
         self.services.handle.barrier().await?;
         self.check_present(role, id)?;
         // A coordinator of an earlier version does not send this, and admits only valid certificates.

@@ -1,9 +1,9 @@
-//! Keys that commands lend to the node of their home.
+//! Keys that commands lend to the standalone node.
 //!
-//! Some vaults of a home open only with a passphrase. The command that knows it lends the node the key. The node keeps the key in memory while the command holds
-//! its call open, and wipes it then. The log never has such a key. While no command lends it, jobs of the vault wait ([`Presence::lacks_key`]).
+//! Some vaults open only with a passphrase, so a command lends the node the key. The node keeps it in memory while the call stays open, and then
+//! zeroizes it. The log never has such a key. While no command lends it, the vault's jobs wait ([`Presence::lacks_key`]).
 //!
-//! A command that changes the keys of a vault also brings their next revision. The node keeps it in memory until a worker has it.
+//! A command that changes a vault's keys also supplies the next revision. The node keeps that in memory until a worker has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -47,14 +47,14 @@ pub(crate) struct NextKeys {
     pub key: Secret,
 }
 
-/// A key is lent until this is dropped.
+/// A guard that ends the loan of a key when it is dropped.
 pub(crate) struct Lent {
     keys: Arc<LentKeys>,
     at: (VaultId, u64),
 }
 
 impl LentKeys {
-    /// None yet. `presence` is told of vaults whose keys are here.
+    /// Creates an empty table, which keeps `presence` informed of the vaults with lent keys.
     pub(crate) fn new(presence: Arc<Mutex<Presence>>) -> Self {
         Self {
             lent: Mutex::default(),
@@ -64,11 +64,11 @@ impl LentKeys {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // Every change of it is one step.
+        // Poisoning is harmless: each update is a single step.
         self.lent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a key for as long as the answer lives. Of a vault that is about to be made, also how the key follows from its passphrase.
+    /// Holds a key until the returned guard is dropped. For a new vault, `passphrase` says how the key is derived from its passphrase.
     pub(crate) fn lend(self: &Arc<Self>, vault: VaultId, key: Secret, passphrase: Option<v1::PassphraseSlot>) -> Lent {
         let at = {
             let mut table = self.table();
@@ -85,7 +85,7 @@ impl LentKeys {
         }
     }
 
-    /// A key slot has another secret now. So whoever lends the old one lends the new one, until they end: `tresor node start` goes on with a new passphrase.
+    /// Replaces a rotated secret in all current loans, so that `tresor node start` keeps working after a passphrase change.
     pub(crate) fn exchange(&self, vault: VaultId, old: &Secret, new: &Secret) {
         let mut table = self.table();
         for (_, lent) in table.keys.range_mut((vault, 0)..=(vault, u64::MAX)) {
@@ -98,14 +98,14 @@ impl LentKeys {
         }
     }
 
-    /// The key of a vault, if somebody lends it. Of several the newest counts: an older command may have opened the vault before its passphrase was changed.
+    /// A vault's lent key. The newest loan wins, because an older command may have opened the vault before its passphrase was changed.
     pub(crate) fn get(&self, vault: VaultId) -> Option<Secret> {
         let table = self.table();
         let mut keys = table.keys.range((vault, 0)..=(vault, u64::MAX));
         keys.next_back().map(|(_, lent)| lent.key.clone())
     }
 
-    /// How that key follows from a passphrase, if its command said so.
+    /// How the newest lent key is derived from a passphrase, if its command supplied that.
     pub(crate) fn passphrase(&self, vault: VaultId) -> Option<v1::PassphraseSlot> {
         let table = self.table();
         let mut keys = table.keys.range((vault, 0)..=(vault, u64::MAX));
@@ -117,12 +117,12 @@ impl LentKeys {
         self.table().next.insert(name.to_owned(), next);
     }
 
-    /// The revision of that name, for the one who writes it. Nobody gets it twice.
+    /// Removes and returns the named revision, for the job that writes it.
     pub(crate) fn take_next(&self, name: &str) -> Option<NextKeys> {
         self.table().next.remove(name)
     }
 
-    /// Comes when another key is lent; of what comes after this call nothing is missed.
+    /// Resolves when another key is lent. No loan after this call is missed.
     pub(crate) fn news(&self) -> Notified<'_> {
         self.news.notified()
     }

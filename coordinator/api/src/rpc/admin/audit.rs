@@ -1,4 +1,4 @@
-//! Shows the audit trail, and checks its chain.
+//! Lists the audit trail, and verifies its hash chain.
 
 use tresor_proto::v1;
 
@@ -9,11 +9,11 @@ use crate::rpc::refused::{Answer, Refused};
 use crate::state::command::Command;
 use crate::view::convert;
 
-/// Longest text that is looked for, bytes.
+/// Maximum length of the search text, in bytes.
 const CONTAINS_MAX: usize = 512;
 
 impl Services {
-    /// Entries of the audit trail, the newest first. Whoever begins to look stands in it, too.
+    /// Lists audit entries, newest first. A request for the first page is itself audited.
     pub(crate) async fn list_audit(
         &self,
         caller: &Caller,
@@ -50,7 +50,7 @@ impl Services {
         .await
     }
 
-    /// Checks the chain of the audit trail as far as it is kept.
+    /// Verifies the hash chain of the retained entries.
     pub(crate) async fn verify_audit(&self, _: &Caller, _: v1::VerifyAuditRequest) -> Answer<v1::VerifyAuditResponse> {
         self.look_long(|_, state| {
             let broken = state.verify_audit().err();

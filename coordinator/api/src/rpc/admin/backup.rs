@@ -1,7 +1,7 @@
-//! Streams a copy of everything that the cluster knows. [`crate::state::archive`] describes its bytes.
+//! Streams a backup of the cluster's state. [`crate::state::archive`] describes the format.
 //!
-//! Secrets in it are encrypted with the cluster key, which is in no log and not in the copy. Names, paths and policies
-//! are readable, so whoever keeps the copy should encrypt it. The audit trail names everybody who makes one.
+//! Secrets in it are encrypted with the cluster key, which is in neither the log nor the backup. Names, paths and policies
+//! are plaintext, so the operator should encrypt the backup. The audit trail records each backup and its caller.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::rpc::refused::{Answer, Refused};
 use crate::state::archive::Archive;
 use crate::state::command::Command;
 
-/// Streams all rows of one moment. The state waits for a copy of them in memory, not for the caller.
+/// Streams a consistent snapshot of all rows. The state is locked only for the in-memory copy, not while the caller reads.
 pub(super) async fn backup_cluster(
     services: &Services,
     backups: &Arc<Semaphore>,
@@ -37,7 +37,7 @@ type Making = (Archive, OwnedSemaphorePermit);
 
 async fn piece(making: Option<Making>) -> Option<(Result<v1::BackupPiece, Status>, Option<Making>)> {
     let (mut archive, permit) = making?;
-    // Encoding a piece takes milliseconds, so it does not run among the other tasks.
+    // Encoding a piece takes milliseconds, so keep it off the async executor.
     let encoded = tokio::task::spawn_blocking(move || {
         let bytes = archive.next();
         (bytes, archive)

@@ -1,4 +1,4 @@
-//! Adds, removes, lists and tests channels of notifications.
+//! Adds, removes, lists and tests notification channels.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,11 +22,11 @@ use crate::state::entry::Actor;
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
 
-/// Longest URL or secret that is read, bytes: tokens have a few hundred.
+/// Maximum length of a URL or secret, in bytes. Tokens have a few hundred.
 const SECRET_BYTES_MAX: usize = 4096;
-/// Longest address of a console, bytes: names of hosts have at most 253.
+/// Maximum length of the console's address, in bytes. A host name has at most 253.
 const CONSOLE_BYTES_MAX: usize = 300;
-/// How long a test may take: a call is repeated after 15 seconds.
+/// The timeout of a channel test. Clients retry a call after 15 seconds.
 const TEST_TIME: Duration = Duration::from_secs(12);
 
 impl Services {
@@ -62,7 +62,7 @@ impl Services {
         })
     }
 
-    /// Removes a channel, and what waits for it.
+    /// Removes a channel and its pending notifications.
     pub(crate) async fn remove_channel(&self, caller: &Caller, message: v1::RemoveChannelRequest) -> Answer<v1::Empty> {
         let name = message.name;
         self.change(caller, Kind::RemoveChannel, &message.idempotency_key, |_| {
@@ -72,7 +72,7 @@ impl Services {
         Ok(v1::Empty {})
     }
 
-    /// All channels: there are fifty at most.
+    /// Lists all channels without paging, because there are at most fifty.
     pub(crate) async fn list_channels(
         &self,
         _: &Caller,
@@ -90,7 +90,7 @@ impl Services {
         .await
     }
 
-    /// Sends a message now, and returns the receiver's answer. If the receiver accepts it, the channel's problem is over.
+    /// Sends a test message, and returns the receiver's response. Success clears the channel's error.
     pub(crate) async fn test_channel(
         &self,
         _: &Caller,
@@ -104,7 +104,7 @@ impl Services {
             .await?;
         let secret = Secret::unwrap(&spec.secret, &self.key);
         let secret = secret.map_err(Refused::secrets("open the secret of a channel"))?;
-        // Two tests never send the same message.
+        // The timestamp makes each test message unique.
         let letter = Letter {
             id: format!("test-{}", now.0),
             head: head.with_console(&secret.console),
@@ -139,13 +139,13 @@ impl Services {
     }
 
     fn channel_row(&self, state: &State, channel: &Channel) -> v1::ChannelRow {
-        // Without the key that wrapped it, a channel is listed all the same.
+        // List the channel even if its secret cannot be unwrapped.
         let secret = Secret::unwrap(&channel.spec.secret, &self.key).unwrap_or_default();
         convert::channel(state, channel, !secret.secret.is_empty(), secret.console.clone())
     }
 }
 
-/// The receiver of messages with its secrets. Refusals never repeat the request, because it may contain secrets.
+/// Parses a channel's target and secrets. Errors never echo the request, because it may contain secrets.
 fn read_target(message: &v1::AddChannelRequest) -> Answer<(Target, Secret)> {
     if message.url.len() > SECRET_BYTES_MAX || message.secret.len() > SECRET_BYTES_MAX {
         return Err(Refused::invalid(
@@ -206,14 +206,14 @@ fn read_target(message: &v1::AddChannelRequest) -> Answer<(Target, Secret)> {
     }
 }
 
-/// What of a URL may be shown: `https://host:port`.
+/// The part of a URL that is safe to show: `https://host:port`.
 fn origin(url: &str) -> Option<String> {
     let url = url::Url::parse(url).ok()?;
     let is_http = matches!(url.scheme(), "http" | "https") && url.host().is_some();
     is_http.then(|| url.origin().ascii_serialization())
 }
 
-/// The address of the console, to which links add a page. What the program prints has a key, and is refused: messages may go anywhere.
+/// Parses the console's base URL for links. The URL that the program prints contains a key, so it is rejected: messages may go anywhere.
 fn read_console(text: &str) -> Answer<String> {
     let text = text.trim();
     if text.is_empty() {

@@ -1,4 +1,4 @@
-//! Serves points and opens them for their files: jobs that workers do apart.
+//! Starts detached jobs: NBD exports, and points opened for file-level restore.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +20,11 @@ use crate::state::work::{FilesJob, ServeJob};
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
 
-/// Where clients of a served point connect.
+/// Allowed values of `listen` for an NBD export.
 const LISTENS: [&str; 1] = ["tls"];
 
 impl Services {
-    /// Serves disks of a point until somebody cancels the job.
+    /// Exports a point's disks until the job is cancelled.
     pub(crate) async fn start_serve(&self, caller: &Caller, message: v1::StartServeRequest) -> Answer<v1::Job> {
         let key = fields::key(&message.idempotency_key)?;
         if !message.listen.is_empty() {
@@ -46,7 +46,7 @@ impl Services {
         self.job_of(made, "serve")
     }
 
-    /// Gives the caller a ticket for the files of a point. A worker opens the point, unless one has done so for somebody before.
+    /// Issues a ticket for a point's files. A worker opens the point, unless it is already open.
     pub(crate) async fn open_files(&self, caller: &Caller, message: v1::OpenFilesRequest) -> Answer<v1::FilesOpened> {
         let key = fields::key(&message.idempotency_key)?;
         let there = self
@@ -108,7 +108,7 @@ impl Services {
     }
 }
 
-/// The job that has opened a point, or is about to: on that worker, if one was named.
+/// The queued or running job that opens the point, on `worker` if given.
 fn opened(state: &State, point: PointId, worker: Option<WorkerId>) -> Option<JobId> {
     let mut jobs = state.open_jobs();
     jobs.find(|job| {
@@ -122,7 +122,7 @@ fn opened(state: &State, point: PointId, worker: Option<WorkerId>) -> Option<Job
     })
 }
 
-/// Those of some workers that can hand over files now, as far as this is known without a vault.
+/// The workers in `able` that can serve files now. Access to a vault's stores is not checked.
 pub(super) fn fit<'s>(
     state: &'s State,
     presence: &Presence,
@@ -139,7 +139,7 @@ pub(super) fn fit<'s>(
     })
 }
 
-/// The worker with the least to do of those that can hand over files of a vault.
+/// The least loaded worker that can serve a vault's files.
 fn idlest(
     state: &State,
     presence: &Presence,

@@ -1,4 +1,4 @@
-//! Items: protected, changed, shown, listed by name.
+//! Protects, updates, shows and lists items.
 
 use std::collections::BTreeSet;
 
@@ -26,19 +26,19 @@ use crate::view::machine::machine_at;
 use crate::view::status::has_labels;
 use crate::view::{convert, fields, resolve};
 
-/// The policy that an item gets that is protected without one, where there is a policy of that name.
+/// The policy for items that are protected without one, if a policy of this name exists.
 pub const DEFAULT_POLICY: &str = "default";
-/// The vault of items for which none is named, where there is one of that name or just one.
+/// The vault for items that name none, if a vault of this name exists.
 const DEFAULT_VAULT: &str = "main";
 
-/// Where a page of items goes on.
+/// The page cursor for items.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct ByName {
     name: String,
     item: ItemId,
 }
 
-/// What is asked for, where there is only one thing that can be meant: the vault of that name, or `main`, or the only one.
+/// Resolves a vault name. An empty name means `main`, or else the only vault.
 pub(super) fn vault_for(state: &State, name: &str) -> Answer<VaultId> {
     if !name.is_empty() {
         return Ok(resolve::vault(state, name)?);
@@ -55,7 +55,7 @@ pub(super) fn vault_for(state: &State, name: &str) -> Answer<VaultId> {
 }
 
 impl Services {
-    /// Protects a machine. Without a policy it gets the one named `default`, if there is one; else the answer says that it has no schedule.
+    /// Protects an item. Without a policy it gets `default`, if that exists; otherwise the response says that it has no schedule.
     pub(crate) async fn protect_item(&self, caller: &Caller, message: v1::ProtectItemRequest) -> Answer<v1::Item> {
         let key = fields::key(&message.idempotency_key)?;
         let mut spec = message.spec.ok_or_else(|| Refused::invalid("spec", "is missing"))?;
@@ -85,8 +85,8 @@ impl Services {
         self.item_of(made)
     }
 
-    /// Has a worker look at the disks of an item that nobody has heard of yet. Refuses what its first backup would refuse: a file that begins like an image,
-    /// and whose name does not say so. Where no worker can look, that backup does.
+    /// Has a worker probe a new item's disks. Rejects a file that has an image header but no matching name, as the first backup would.
+    /// If no worker can probe the disks, the first backup makes this check.
     pub(super) async fn look_at_disks(&self, spec: &v1::ItemSpec) -> Answer<()> {
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         let asked = self.look(|state| Ok(to_be_looked_at(state, &presence, spec, now_ms)));
@@ -129,7 +129,7 @@ impl Services {
         Ok(found(self.item_now(id), "item", &message.name)?)
     }
 
-    /// Items by name; with a state, all of which it is true.
+    /// Lists items by name, optionally filtered by state.
     pub(crate) async fn list_items(&self, _: &Caller, message: v1::ListItemsRequest) -> Answer<v1::ListItemsResponse> {
         if is_search(&message) {
             return self.search_items(message).await;
@@ -170,11 +170,11 @@ impl Services {
         })
     }
 
-    /// Changes an item as a whole. An empty vault is the one that it is in.
+    /// Replaces an item's whole spec. An empty vault name means its current vault.
     pub(crate) async fn update_item(&self, caller: &Caller, message: v1::UpdateItemRequest) -> Answer<v1::Item> {
         let key = fields::key(&message.idempotency_key)?;
         let spec = message.spec.ok_or_else(|| Refused::invalid("spec", "is missing"))?;
-        // Of one of which only points are left, the policy can be changed.
+        // The policy of an unprotected item that still has points can be changed, too.
         let find = |state: &State| {
             resolve::protected_item(state, &message.name, &message.vault)
                 .or_else(|_| resolve::item(state, &message.name, &message.vault))
@@ -213,10 +213,10 @@ impl Services {
         self.item_of(made)
     }
 
-    /// Ends the protection of an item; its points stay. One without points is forgotten at once.
+    /// Unprotects an item and keeps its points. An item without points is removed at once.
     pub(crate) async fn unprotect_item(&self, caller: &Caller, message: v1::UnprotectItemRequest) -> Answer<v1::Item> {
         let presence = self.presence();
-        // ◆ The log does not know whose files an item has, and forgets the item with its last point. No rule may protect the machine then.
+        // ◆ The log does not know which VM owns an item's files, and drops the item with its last point. No rule may protect that VM afterwards.
         let declined: Vec<Command> = self
             .look(|state| {
                 let item = resolve::protected_item(state, &message.name, &message.vault).ok();
@@ -225,7 +225,7 @@ impl Services {
                     let decline = move |machine| Command::DeclineMachine { machine, item };
                     machines.into_iter().map(decline)
                 });
-                // A cluster without rules stays at the form of its log, so that it can go back to the version before.
+                // A cluster without rules keeps its log version, so that it can still be downgraded.
                 let is_known = |command: &Command| command.form() <= state.marks().form;
                 Ok(declined.filter(is_known).collect())
             })
@@ -249,7 +249,7 @@ impl Services {
             let board = Board::new(state, plans, self.now(state));
             Ok(match &before {
                 Some(before) => convert::gone_item(state, &board, id, before),
-                // Sent again after it was forgotten: what is left to say.
+                // This is a retry after the item was removed, so only its id and names are known.
                 None => v1::Item {
                     id: id.to_string(),
                     spec: Some(v1::ItemSpec {
@@ -265,14 +265,14 @@ impl Services {
     }
 }
 
-/// Gives an item the policy named `default`, if there is one and nobody has said anything about policies.
+/// Assigns the policy `default`, if it exists and the request neither names nor declines a policy.
 pub(super) fn give_policy(state: &State, spec: &mut v1::ItemSpec, no_policy: bool) {
     if spec.policy.is_empty() && !no_policy && state.policy_named(DEFAULT_POLICY).is_some() {
         spec.policy = String::from(DEFAULT_POLICY);
     }
 }
 
-/// Disks of a new item of which nobody says how they are read, and the workers that reach them. What is wrong with the item is the log's to say.
+/// A new item's disks without an explicit format, and the workers that reach them. An invalid item gives `None`, and is left for the log to reject.
 fn to_be_looked_at(
     state: &State,
     presence: &Presence,
@@ -286,7 +286,7 @@ fn to_be_looked_at(
         .take_while(|(name, _)| *name == item.name)
         .filter_map(|(_, id)| state.items().get(&id));
     if namesakes.any(|known| known.spec.vault == vault) {
-        // Its disks go on being stored as they were.
+        // The disks of an existing item keep their format.
         return None;
     }
     let disks: Vec<v1::Disk> = item

@@ -1,4 +1,4 @@
-//! Shows what workers logged during a job's attempts. The logs are only on disk. If one is missing, the answer says what is known instead.
+//! Returns the workers' logs of a job's attempts. The logs are only on disk. If one is missing, the response says what is known instead.
 
 use tresor_proto::{attempt_log, v1};
 use tresor_vocabulary::ids::{Epoch, JobId};
@@ -12,7 +12,7 @@ use crate::view::convert;
 use crate::view::error::found;
 use crate::view::explain::why_no_log;
 
-/// An attempt as it is in the state, with what is needed to say why it has no log.
+/// An attempt from the state, with the explanation to give if its log is missing.
 struct Found {
     epoch: Epoch,
     message: v1::Attempt,
@@ -21,7 +21,7 @@ struct Found {
 }
 
 impl Services {
-    /// Logs of all attempts of a job that are remembered.
+    /// Returns the logs of a job's retained attempts.
     pub(crate) async fn get_job_log(&self, _: &Caller, message: v1::GetJobLogRequest) -> Answer<v1::JobLog> {
         let id = JobId(message.id);
         self.handle.barrier().await?;
@@ -48,7 +48,7 @@ impl Services {
         })?;
         let with_log = found.iter().filter(|attempt| attempt.has_log);
         let places = with_log.map(|attempt| logs::place(attempt.epoch)).collect::<Vec<_>>();
-        // The log may be deleted by now, because the oldest go first.
+        // A log may have been deleted meanwhile, because the oldest logs are evicted.
         let mut rows = self.handle.rows(places).await?.into_iter();
         let attempts = found.into_iter().map(|found| {
             let row = if found.has_log { rows.next().flatten() } else { None };
@@ -75,7 +75,7 @@ impl Services {
     }
 }
 
-/// How long ago something was heard, milliseconds.
+/// Milliseconds since `heard`.
 fn ago(now_ms: u64, heard: &LastHeard) -> i64 {
     i64::try_from(now_ms.saturating_sub(heard.at)).unwrap_or(i64::MAX)
 }

@@ -26,11 +26,11 @@ use crate::view::error::found;
 use crate::view::status::has_word;
 use crate::view::{RequestError, convert, fields, machine, resolve};
 
-/// What a verify looks at if the caller does not say: everything but the contents.
+/// The default verify level, which checks everything except the decrypted contents.
 const LEVEL_DEFAULT: Level = Level::Checks;
-/// Longest name of a host, bytes: as long as the system lets one be.
+/// Maximum length of a host name, in bytes. This is the system's limit.
 const HOST_BYTES_MAX: usize = 255;
-/// Greatest priority, either way.
+/// Maximum absolute value of a priority.
 const PRIORITY_MAX: i32 = 1000;
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
@@ -52,7 +52,6 @@ pub(super) fn vault_of_point(state: &State, point: PointId) -> Answer<VaultId> {
     vault_of_item(state, found(state.points().get(&point), "point", point)?.item)
 }
 
-/// Where and how a restore is to write.
 pub(super) fn restore_target(message: &v1::StartRestoreRequest) -> Answer<RestoreTarget> {
     if message.start_now && message.machine.is_none() {
         return Err(Refused::invalid("start_now", "needs machine"));
@@ -77,10 +76,10 @@ fn same_restore(state: &State, work: &Work) -> Option<JobId> {
     (row.spec.work == *work && !row.cancel_requested).then_some(job)
 }
 
-/// Whether a new job is to take the place of one that does the same restore. After failures the next attempt may be half an hour away, and a person who asks again has
-/// mended what was wrong.
+/// Whether a new job should replace an identical restore that waits to retry. The backoff may be half an hour, and a user who asks again
+/// has fixed the cause.
 ///
-/// ◆ A machine may run on a job that is done apart. So that one stays, and its next attempt comes within two minutes.
+/// ◆ A VM may be running on a detached job. So such a job is never replaced, and its next attempt comes within two minutes.
 fn is_put_off(state: &State, job: JobId, now: Time) -> bool {
     let waits = |row: &Job| matches!(row.state, JobState::Queued { not_before } if not_before > now);
     let row = state.jobs().get(&job);
@@ -88,7 +87,7 @@ fn is_put_off(state: &State, job: JobId, now: Time) -> bool {
 }
 
 impl Services {
-    /// Backs an item up now; with a spec, one is made first if there is none.
+    /// Queues a backup. With a spec, a missing item is created first.
     pub(crate) async fn start_backup(&self, caller: &Caller, message: v1::StartBackupRequest) -> Answer<v1::Job> {
         let key = fields::key(&message.idempotency_key)?;
         let priority = priority("priority", message.priority)?;
@@ -115,7 +114,7 @@ impl Services {
         self.job_of(made, "backup")
     }
 
-    /// Makes the item of a backup if there is none; without a policy, so that its points stay until somebody removes them.
+    /// Creates a backup's item if it is missing. The item has no policy, so its points never expire.
     async fn protect_for_backup(
         &self,
         caller: &Caller,
@@ -137,7 +136,7 @@ impl Services {
         let presence = self.presence();
         let is_there = self
             .look(|state| {
-                // An earlier try made both. So protect nothing again, whatever happened to the item.
+                // An earlier attempt created the item and the job. So do not protect the item again, whatever has happened to it.
                 if made_before(state, Kind::Enqueue, &key).is_some() {
                     return Ok(true);
                 }
@@ -207,7 +206,7 @@ impl Services {
             };
             Ok::<_, Refused>((vault_of_point(state, point)?, work))
         };
-        // Whoever asks again for what is under way, after the command was killed, waits for that.
+        // A client that repeats a pending restore, such as after the command was killed, attaches to the existing job.
         let same = self.look(|state| match made_before(state, Kind::Enqueue, &key) {
             Some(_) => Ok(None),
             None => Ok(same_restore(state, &work(state)?.1)),
@@ -221,9 +220,9 @@ impl Services {
         self.job_of(made, "restore")
     }
 
-    /// Cancels a job that is put off, so that the same restore can begin at once. Answers whether it did.
+    /// Cancels a job that waits to retry, so that the same restore can start at once. Returns whether it did.
     async fn cancel_if_put_off(&self, caller: &Caller, job: JobId) -> Answer<bool> {
-        // No worker gets the job meanwhile.
+        // Block lease grants, so that no worker takes the job meanwhile.
         let _turn = self.turn.lock().await;
         if !self.handle.read(|state| is_put_off(state, job, self.now(state))) {
             return Ok(false);
@@ -234,7 +233,7 @@ impl Services {
         Ok(true)
     }
 
-    /// Takes down a restore that the caller makes by itself: for the audit trail.
+    /// Records a client-side restore in the audit trail.
     pub(crate) async fn note_restore(&self, caller: &Caller, message: v1::NoteRestoreRequest) -> Answer<v1::Empty> {
         let key = fields::key(&message.idempotency_key)?;
         let path = fields::path("path", &message.path)?;
@@ -299,7 +298,7 @@ impl Services {
         Ok(job)
     }
 
-    /// The job that a change was about, if it is of the kind that was asked for: jobs of all kinds are queued by one kind of change.
+    /// The job that a change created, if it is of `kind`. The check is needed because one change kind queues all kinds of jobs.
     pub(crate) fn job_of(&self, about: Subject, kind: &str) -> Answer<v1::Job> {
         let job = self.job_now(changed!(Job, about)?)?;
         match job.kind == kind {
@@ -308,7 +307,7 @@ impl Services {
         }
     }
 
-    /// Jobs, the newest first.
+    /// Lists jobs, newest first.
     pub(crate) async fn list_jobs(&self, _: &Caller, message: v1::ListJobsRequest) -> Answer<v1::ListJobsResponse> {
         let filters = [
             &message.item,
@@ -330,7 +329,7 @@ impl Services {
             let item = resolve::named(&message.item, |name| resolve::item(state, name, &message.vault))?;
             let words: Vec<String> = message.text.split_whitespace().map(str::to_lowercase).collect();
             let rows = state.jobs().range(..JobId(page.after.unwrap_or(u64::MAX))).rev();
-            // Who searches wants what there is, however old it is.
+            // Filter before paging, so that a search finds matches of any age.
             let rows = rows.filter(|(_, job)| words.is_empty() || is_about(state, job, &words));
             let (jobs, next_page_token) = page.fill(rows.map(|(id, job)| (id.0, (*id, job))), |_, (id, job)| {
                 let passes = of.is_none_or(|of| job.spec.vault == of)
@@ -363,7 +362,7 @@ impl Services {
         .await?
     }
 
-    /// Ends a job, now or as soon as its worker hears of it. Who may not manage jobs ends those that they began.
+    /// Cancels a job, now or when its worker is notified. Callers without `ManageJobs` may cancel only their own jobs.
     pub(crate) async fn cancel_job(&self, caller: &Caller, message: v1::CancelJobRequest) -> Answer<v1::Job> {
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         let made = self
@@ -401,7 +400,7 @@ impl Services {
     }
 }
 
-/// Whether all words are in the names of what a job is about.
+/// Whether each word matches the job's items, worker, host, vault or kind.
 fn is_about(state: &State, job: &Job, words: &[String]) -> bool {
     let mut items = job.spec.work.all_items();
     items.extend(convert::item_of(state, job));
@@ -417,7 +416,7 @@ fn is_about(state: &State, job: &Job, words: &[String]) -> bool {
     words.iter().all(|word| texts.iter().any(|text| has_word(text, word)))
 }
 
-/// Refuses a backup of disks that its item does not have: those that it has would be read in their place.
+/// Rejects a backup whose spec differs from the existing item's. Otherwise the item's disks would be read instead of the requested ones.
 fn check_same(state: &State, presence: &Presence, item: ItemId, asked: &v1::ItemSpec) -> Answer<()> {
     let known = &found(state.items().get(&item), "item", item)?.spec;
     let machine = asked.machine.as_ref();
@@ -448,7 +447,7 @@ fn check_same(state: &State, presence: &Presence, item: ItemId, asked: &v1::Item
     Ok(())
 }
 
-/// The item's name: of the request, or else of its spec.
+/// The item name from the request, or else from its spec.
 fn item_name(message: &v1::StartBackupRequest) -> Answer<&str> {
     let in_spec = message.spec.as_ref().map_or("", |spec| spec.name.as_str());
     match (message.item.as_str(), in_spec) {

@@ -1,4 +1,4 @@
-//! Takes what a command gives to the node of its home because the log must not have it: the key of a vault, or the next revision of its keys.
+//! Accepts secrets that a command gives to the standalone node and that must stay out of the log: a vault's key, or its next key revision.
 
 use futures::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
@@ -18,9 +18,9 @@ use crate::state::command::Work;
 use crate::state::work::KeysJob;
 use crate::view::fields;
 
-/// Longest text of a change of keys, bytes.
+/// Maximum length of a key change's name or description, in bytes.
 const LINE_MAX: usize = 255;
-/// Longest revision of a vault's keys, bytes: as long as the vault format lets one be.
+/// Maximum size of a key revision, in bytes. This is the vault format's limit.
 const REVISION_MAX: usize = 1 << 20;
 
 fn vault_id(field: &str, bytes: &[u8]) -> Answer<VaultId> {
@@ -79,7 +79,7 @@ impl Services {
         match self.enqueue(caller, key, None, 0, |_| Ok((vault, work))).await {
             Ok(made) => self.job_of(made, "keys"),
             Err(refused) => {
-                // There is no job that would take it.
+                // No job will consume the revision.
                 drop(self.lent.take_next(&name));
                 Err(refused)
             }
@@ -87,13 +87,13 @@ impl Services {
     }
 }
 
-/// Takes a key until the caller drops the answer, the connection ends, or `stopping` does.
+/// Holds a lent key until the caller drops the stream, the connection closes, or `stopping` is cancelled.
 pub(super) async fn lend_key(
     services: &Services,
     message: v1::LendKeyRequest,
     stopping: CancellationToken,
 ) -> Answer<Pieces<v1::KeyLent>> {
-    // A new leader forgets what was known before, including lent keys.
+    // A new leader clears its in-memory state, including lent keys.
     services.handle.barrier().await?;
     check_home(services)?;
     let vault = vault_id("vault", &message.vault)?;
@@ -110,7 +110,7 @@ pub(super) async fn lend_key(
     Ok(said.chain(ended.filter_map(|()| async { None })).boxed())
 }
 
-/// The vault of that id, whose key must be lent now.
+/// Parses a vault id, and checks that its key is currently lent.
 pub(super) fn lent_vault(services: &Services, id: &[u8]) -> Answer<VaultId> {
     let vault = vault_id("lent", id)?;
     match services.lent.get(vault) {

@@ -1,4 +1,4 @@
-//! Sets, removes and lists limits of use. The list also shows which values count now.
+//! Sets, removes and lists resource limits. The list also shows the values in effect now.
 
 use tresor_proto::v1;
 use tresor_vocabulary::failure;
@@ -33,7 +33,7 @@ impl Services {
         })
     }
 
-    /// Queues a job of a vault, with its own limit if it has one. No worker gets the job before the log has both.
+    /// Queues a job, with its own limit if given. No worker gets the job before the log has both.
     pub(crate) async fn enqueue(
         &self,
         caller: &Caller,
@@ -70,18 +70,18 @@ impl Services {
         };
         let has_ended = |state: &State| state.jobs().get(&job).is_none_or(|row| row.state.is_final());
         if self.handle.read(has_ended) {
-            // The request came again after the job's end, or somebody cancelled the job meanwhile.
+            // The request was retried after the job ended, or the job was cancelled meanwhile.
             return Ok(made);
         }
         if refused.kind() != failure::Kind::Retry {
-            // Nobody wants the job without its limit. If nothing is known about the limit yet, the caller asks again.
+            // The job must not run without its limit. If the limit's outcome is still unknown, the caller retries instead.
             self.change(caller, Kind::Cancel, &key, |_| Ok(Command::Cancel { job }))
                 .await?;
         }
         Err(refused)
     }
 
-    /// A limit that a job is to begin with.
+    /// Parses and validates a job's initial limit.
     pub(crate) fn read_limit(&self, limit: &v1::LimitRule) -> Answer<LimitRule> {
         let rule = read_rule(Some(limit), &self.zone)?;
         check_rule(&rule)?;
@@ -105,7 +105,7 @@ impl Services {
         Ok(v1::Empty {})
     }
 
-    /// All limits: there are a thousand at most.
+    /// Lists all limits without paging, because there are at most a thousand.
     pub(crate) async fn list_limits(&self, _: &Caller, _: v1::ListLimitsRequest) -> Answer<v1::ListLimitsResponse> {
         self.look(|state| {
             let mut plans = LimitPlans::default();

@@ -1,4 +1,4 @@
-//! Machines that run: protected by people or by rules, and listed as workers see them.
+//! Protects VMs, manually or by rules, and lists the VMs that workers report.
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::v1;
@@ -17,22 +17,20 @@ use crate::state::{State, Subject};
 use crate::view::error::found;
 use crate::view::{RequestError, convert, fields, machine, resolve};
 
-/// How machines stand, as they are listed.
+/// The protection states of listed VMs.
 const STANDINGS: [&str; 4] = ["new", "protected", "unprotected", "gone"];
 
-/// A machine that is to be protected.
+/// A request to protect a VM.
 pub(super) struct Asked {
-    /// The item that it is to be.
     pub(super) spec: v1::ItemSpec,
-    /// The machine.
     pub(super) machine: v1::MachineSpec,
-    /// Also if it is protected in another vault.
+    /// Protect the VM even if it is protected in another vault.
     pub(super) also: bool,
-    /// Without a policy, also where there is one named `default`.
+    /// Assign no policy, even if `default` exists.
     pub(super) no_policy: bool,
 }
 
-/// Where a page of machines goes on.
+/// The page cursor for VMs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct ByName {
     name: String,
@@ -40,7 +38,7 @@ struct ByName {
 }
 
 impl Services {
-    /// Protects a machine. An item of that name that is protected by its files becomes this machine: its points, its policy and what else is not asked for stay.
+    /// Protects a VM. A file-based item of the same name becomes this VM, and keeps its points, policy and other unspecified settings.
     pub(super) async fn protect_machine(&self, caller: &Caller, key: IdempotencyKey, asked: Asked) -> Answer<Subject> {
         let Asked {
             mut spec,
@@ -58,7 +56,7 @@ impl Services {
                     Ok(item) => {
                         let asked = machine::spec(state, &presence, &machine)?;
                         let known = state.machines().get(&item);
-                        // Of one that is another machine the log says that its name is taken.
+                        // If the item is a different VM, the log rejects the name as taken.
                         Ok(known.is_none_or(|known| known.spec.at == asked.at).then_some(item))
                     }
                     Err(RequestError::Missing { what: "item", .. } | RequestError::Held { .. }) => Ok(None),
@@ -93,7 +91,6 @@ impl Services {
         .await
     }
 
-    /// Machines by name.
     pub(crate) async fn list_machines(
         &self,
         _: &Caller,
@@ -126,7 +123,7 @@ impl Services {
         .await
     }
 
-    /// Adds a rule that protects new machines.
+    /// Adds a rule that protects new VMs.
     pub(crate) async fn add_rule(&self, caller: &Caller, message: v1::AddRuleRequest) -> Answer<v1::Rule> {
         let rule = message.rule.ok_or_else(|| Refused::invalid("rule", "is missing"))?;
         self.change(caller, Kind::AddRule, &message.idempotency_key, |state| {
@@ -144,7 +141,7 @@ impl Services {
         })
     }
 
-    /// Rules in the order in which they count: there are a thousand at most.
+    /// Lists rules in order of precedence, without paging: there are at most a thousand.
     pub(crate) async fn list_rules(&self, _: &Caller, _: v1::ListRulesRequest) -> Answer<v1::ListRulesResponse> {
         self.look(|state| {
             let rules = state.rules_in_order().into_iter();
@@ -154,7 +151,7 @@ impl Services {
         .await
     }
 
-    /// Removes a rule; what it has protected stays protected.
+    /// Removes a rule. The VMs that it protected stay protected.
     pub(crate) async fn remove_rule(&self, caller: &Caller, message: v1::RemoveRuleRequest) -> Answer<v1::Empty> {
         let (key, name) = (message.idempotency_key, message.name);
         self.change(caller, Kind::RemoveRule, &key, |_| Ok(Command::RemoveRule { name }))
@@ -163,7 +160,7 @@ impl Services {
     }
 }
 
-/// What an item is that becomes a machine: as it was, but for what is asked for.
+/// The spec of an item that is converted to a VM: the old spec with the requested changes.
 fn changed(state: &State, item: ItemId, asked: &v1::ItemSpec, at: &MachineAt) -> Answer<ItemSpec> {
     let row = found(state.items().get(&item), "item", item)?;
     let mut spec = row.spec.clone();
@@ -172,7 +169,7 @@ fn changed(state: &State, item: ItemId, asked: &v1::ItemSpec, at: &MachineAt) ->
     if !asked.labels.is_empty() {
         spec.labels = asked.labels;
     }
-    // Which workers could read its files says nothing about where the machine is.
+    // The old worker labels selected workers that read the files. They say nothing about where the VM runs.
     spec.worker_labels = asked.worker_labels;
     if matches!(at, MachineAt::Libvirt(_)) || !asked.host.is_empty() {
         spec.host = asked.host;
@@ -180,7 +177,7 @@ fn changed(state: &State, item: ItemId, asked: &v1::ItemSpec, at: &MachineAt) ->
     Ok(spec)
 }
 
-/// The machine that an item is to be from now on; none: that does not change, or nobody says anything about it.
+/// The item's new VM spec. `None` if the request has none, or it is unchanged.
 pub(super) fn changed_machine(
     state: &State,
     presence: &Presence,

@@ -1,8 +1,7 @@
-//! The calls of people and programs, with one file for each noun.
+//! The admin API for users and programs, with one file per resource.
 //!
-//! Before a handler runs, the gate has decided who calls and whether they may. A handler that changes something first checks the
-//! message. It finds out what the names mean, in a state that is as new as the request. Then it proposes one command under the caller's
-//! key, and answers from the state. If a change is sent again, it happens only once, and the answer is that of the first one.
+//! The gate authenticates and authorises each call first. A mutating handler validates the message, and resolves names after a read barrier.
+//! It then proposes one command under the caller's idempotency key, and responds from the state. A retry applies nothing, and gets the first result.
 
 mod audit;
 mod backup;
@@ -68,14 +67,14 @@ impl AdminService {
         }
     }
 
-    /// The same; what its callers hold open ends when `stopping` does.
+    /// Ends the streams that callers hold open when `stopping` is cancelled.
     #[must_use]
     pub(crate) fn until(self, stopping: CancellationToken) -> Self {
         Self { stopping, ..self }
     }
 }
 
-/// Hands each call to the method of `Services` with its name. Streams need more than that, and are written out.
+/// Dispatches each call to the `Services` method of the same name. Streaming calls need more context, and are written out.
 macro_rules! calls {
     ($($name:ident($request:ident) -> $answer:ident, key $key:tt, only $only:tt, slow $slow:literal;)*) => {
         #[tonic::async_trait]

@@ -19,12 +19,11 @@ use crate::view::convert::{Reach, SlotCounts};
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
 
-/// How long a coordinator may take to take the lead. The message that asks it to is lost where its connection is just being made again: then the caller
-/// asks once more.
+/// The timeout of a leadership transfer. The transfer message is lost during a reconnect, and the caller then retries.
 const HAND_OVER: Duration = Duration::from_secs(2);
 
 impl Services {
-    /// Workers by name, but those that were removed; each with how many items it can back up.
+    /// Lists workers by name, except removed ones, with the number of items that each can back up.
     pub(crate) async fn list_workers(
         &self,
         _: &Caller,
@@ -49,7 +48,7 @@ impl Services {
         .await
     }
 
-    /// Gives a worker no new work, or gives it work again.
+    /// Drains or undrains a worker.
     pub(crate) async fn drain_worker(&self, caller: &Caller, message: v1::DrainWorkerRequest) -> Answer<v1::Worker> {
         let made = self
             .change(caller, Kind::Drain, &message.idempotency_key, |state| {
@@ -64,7 +63,7 @@ impl Services {
         self.handle.read(|state| one_worker(state, &presence, id, now_ms))
     }
 
-    /// A worker, and what takes a look at all items and workers: how many items it can back up, and who could take its slots.
+    /// Returns a worker with two counts that need a full scan: the items it can back up, and the workers that could take its slots.
     pub(crate) async fn get_worker(&self, _: &Caller, message: v1::GetWorkerRequest) -> Answer<v1::Worker> {
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         self.look_long(move |_, state| {
@@ -78,7 +77,7 @@ impl Services {
         .await?
     }
 
-    /// Removes a worker for good. One that is alive and has slots of the index is drained first, so that they move while it still answers.
+    /// Removes a worker permanently. A live worker with index slots must be drained first, so that the slots move while it still responds.
     pub(crate) async fn remove_worker(&self, caller: &Caller, message: v1::RemoveWorkerRequest) -> Answer<v1::Empty> {
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         self.change(caller, Kind::RemoveWorker, &message.idempotency_key, |state| {
@@ -97,7 +96,7 @@ impl Services {
         Ok(v1::Empty {})
     }
 
-    /// Coordinators, and how each stands as this one knows it.
+    /// Lists the coordinators with their Raft status, as seen by this one.
     pub(crate) async fn list_coordinators(
         &self,
         _: &Caller,
@@ -137,7 +136,7 @@ impl Services {
             .collect()
     }
 
-    /// Removes a coordinator for good: first from those that decide, then from those that are let in. Whatever ends in between is finished by asking again.
+    /// Removes a coordinator permanently: first from the Raft membership, then from the admitted nodes. A retry completes an interrupted removal.
     pub(crate) async fn remove_coordinator(
         &self,
         caller: &Caller,
@@ -180,7 +179,7 @@ impl Services {
         Ok(v1::Empty {})
     }
 
-    /// Gives the lead to another coordinator: to the one that is named, or to any.
+    /// Transfers leadership to the named coordinator, or to any other.
     pub(crate) async fn transfer_leader(
         &self,
         caller: &Caller,
@@ -205,7 +204,7 @@ impl Services {
         }
     }
 
-    /// Says that the clock is right after it stepped.
+    /// Confirms that the clock is correct after a clock step.
     pub(crate) async fn confirm_clock(&self, caller: &Caller, message: v1::ConfirmClockRequest) -> Answer<v1::Empty> {
         self.change(caller, Kind::ConfirmClock, &message.idempotency_key, |_| {
             Ok(Command::ConfirmClock)
@@ -226,7 +225,7 @@ impl Services {
     }
 }
 
-/// A worker, with who could take its slots.
+/// A worker, with the number of workers that could take its slots.
 fn one_worker(state: &State, presence: &Presence, id: WorkerId, now_ms: u64) -> Answer<v1::Worker> {
     let row = found(state.workers().get(&id), "worker", id)?;
     let takers = state.workers().iter().filter(|(other, row)| {

@@ -1,4 +1,4 @@
-//! Answers questions about the whole cluster: is everything protected, and what are the reasons? [`crate::view`] has the answers.
+//! Cluster-wide status and explanations, which [`crate::view`] computes.
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use crate::view::status::{CLOCK_MS, Census, Seen};
 // A leader ignores a wall clock that is too far off. The status must report each such clock.
 const _: () = assert!(CLOCK_MS <= DIFFERENCE_MS);
 
-/// How old a look at all items may be that pages of people are made from, milliseconds.
+/// Maximum age of a cached census that console pages may use, in milliseconds.
 pub(super) const RECENT_MS: u64 = 2000;
 
 impl Services {
-    /// A brief answer may be two seconds old.
+    /// A `brief` response may be up to two seconds old.
     pub(crate) async fn get_status(&self, _: &Caller, message: v1::GetStatusRequest) -> Answer<v1::StatusReport> {
         let census = self.census(if message.brief { RECENT_MS } else { 0 }).await?;
         let standing = self.handle.standing().await?;
@@ -44,10 +44,10 @@ impl Services {
         .await
     }
 
-    /// How all items stand, or stood so many milliseconds ago at most. It is never older than the newest change of a person.
+    /// The status of all items, cached for at most `age_ms`. It is never older than the latest change by a user.
     pub(super) async fn census(&self, age_ms: u64) -> Answer<Arc<Census>> {
         self.handle.barrier().await?;
-        // Whoever comes meanwhile takes the same.
+        // Concurrent callers wait here and share the result.
         let mut kept = self.census.lock().await;
         let (audited, now_ms) = (
             self.handle.read(|state| state.marks().audit_next),

@@ -1,4 +1,4 @@
-//! Says what a restore would do, before anybody starts it.
+//! Previews a restore without starting it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,12 +15,12 @@ use crate::rpc::refused::{Answer, Refused};
 use crate::view::error::{found, shown};
 use crate::view::{convert, resolve};
 
-/// A new leader does not know yet what its workers can do. They say so when they ask for work.
+/// How long to retry, because a new leader learns its workers' capabilities only when they poll for work.
 const NEW_LEADER: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Services {
-    /// Lets the worker that would restore say what it would do.
+    /// Asks the worker that would run the restore for its plan.
     pub(crate) async fn plan_restore(&self, _: &Caller, message: v1::StartRestoreRequest) -> Answer<v1::RestorePlan> {
         let target = restore_target(&message)?;
         let machine = message.machine;
@@ -68,7 +68,7 @@ impl Services {
     }
 }
 
-/// A plan under the job's own limit, in bytes a second.
+/// Adjusts the estimated duration to the job's own download limit, in bytes per second.
 fn within(mut plan: v1::RestorePlan, download: Option<u64>) -> v1::RestorePlan {
     if let Some(rate) = download.filter(|rate| *rate > 0) {
         let fetched: u64 = plan.disks.iter().map(|disk| disk.bytes_fetched).sum();

@@ -1,4 +1,4 @@
-//! Shows, holds and removes recovery points, and shows removed ones again.
+//! Shows, holds, removes and undeletes recovery points.
 
 use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use crate::state::entry::Time;
 use crate::view::error::found;
 use crate::view::{RequestError, convert, resolve};
 
-/// Where a page of points goes on: by the item's name, then the newest first.
+/// The page cursor for points: by item name, then newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct ByItem {
     name: String,
@@ -25,7 +25,7 @@ struct ByItem {
     point: PointId,
 }
 
-/// The point that is meant. Times without a zone are UTC, as all times of the wire.
+/// Resolves a point name. Times without a zone are UTC, like all times on the wire.
 pub(super) fn point_named(state: &State, name: &str) -> Result<PointId, RequestError> {
     resolve::point(state, name, &TimeZone::UTC)
 }
@@ -36,7 +36,7 @@ impl Services {
             .await
     }
 
-    /// Points of one item, the newest first; or of all items by name.
+    /// Lists the points of one item, or of all items by name, newest first.
     pub(crate) async fn list_points(
         &self,
         _: &Caller,
@@ -61,7 +61,7 @@ impl Services {
             };
             let rows = items.flat_map(|item| rows_of(state, item, after, in_vault(item)));
             let (points, next_page_token) = page.fill(rows, |_, row| {
-                // An item without points to show counts as a row, too, because each page looks at a limited number of rows.
+                // An item without matching points also counts as a row, because each page scans a limited number of rows.
                 let id = row?;
                 let point = state.points().get(&id)?;
                 let shown = point.hidden.is_none() || message.hidden;
@@ -75,7 +75,7 @@ impl Services {
         .await
     }
 
-    /// Holds a point, whatever retention says.
+    /// Puts a point under legal hold, which overrides retention.
     pub(crate) async fn hold_point(&self, caller: &Caller, message: v1::HoldPointRequest) -> Answer<v1::Point> {
         let reason = message.reason;
         let hold = |point| Command::Hold { point, reason };
@@ -89,7 +89,7 @@ impl Services {
             .await
     }
 
-    /// Hides a point: it can be shown again for a while.
+    /// Soft-deletes a point. It can be undeleted for a while.
     pub(crate) async fn remove_point(&self, caller: &Caller, message: v1::RemovePointRequest) -> Answer<v1::Point> {
         if message.forget {
             return self.forget_point(caller, message).await;
@@ -102,7 +102,7 @@ impl Services {
             .await
     }
 
-    /// Gives a point up, so that its data are deleted soon. The answer is the point as it was.
+    /// Gives up a point permanently, so that its data is deleted soon. Returns the point as it was.
     async fn forget_point(&self, caller: &Caller, message: v1::RemovePointRequest) -> Answer<v1::Point> {
         let mut was = None;
         let forget = |state: &State| -> Answer<Command> {
@@ -117,7 +117,7 @@ impl Services {
         };
         let made = self.change(caller, Kind::ForgetPoints, &message.idempotency_key, forget);
         let id = changed!(Point, made.await?)?;
-        // If the request is repeated, only its id is known.
+        // On a retry, only the point's id is known.
         Ok(was.unwrap_or_else(|| v1::Point {
             id: id.to_string(),
             ..v1::Point::default()
@@ -151,8 +151,7 @@ fn point_message(state: &State, id: PointId) -> Answer<v1::Point> {
     Ok(convert::point(state, id, row))
 }
 
-/// The points of an item after a key, or all of them if the key belongs to another item. An item without points, or
-/// without points to show, has one row without a point.
+/// An item's points after the cursor, or all if the cursor is in another item. An item without points to show yields one row without a point.
 fn rows_of<'s>(
     state: &'s State,
     item: ItemId,

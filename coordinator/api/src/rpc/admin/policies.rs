@@ -1,4 +1,4 @@
-//! Makes and changes policies, and previews them.
+//! Creates, updates and previews policies.
 
 use tresor_proto::v1;
 use tresor_vocabulary::ids::PolicyId;
@@ -15,7 +15,7 @@ use crate::view::error::found;
 use crate::view::policy::{BUILT_IN, built_in, keep_schedule, preview, read, retained, together};
 use crate::view::{convert, fields, resolve};
 
-/// Most points of an item that a preview decides on, the newest: about a megabyte of answer.
+/// A preview covers at most this many of an item's newest points, which gives a response of about a megabyte.
 const POINTS_MAX: usize = 5000;
 
 impl Services {
@@ -68,12 +68,12 @@ impl Services {
         .await
     }
 
-    /// Changes a policy as a whole.
+    /// Replaces a policy's whole spec.
     pub(crate) async fn update_policy(&self, caller: &Caller, message: v1::UpdatePolicyRequest) -> Answer<v1::Policy> {
         let key = fields::key(&message.idempotency_key)?;
         let mut spec = read(message.spec.as_ref(), &self.zone)?;
         let together = together(message.spec.as_ref())?;
-        // Programs of earlier versions know nothing of it, so it is changed only where somebody says so.
+        // Older clients do not know `together`, so it changes only if the request sets it.
         let kind = self
             .look(|state| {
                 if let Some(before) = kind_before(state, &[Kind::UpdatePolicy, Kind::SetTogether], &key) {
@@ -118,7 +118,7 @@ impl Services {
         Ok(v1::Empty {})
     }
 
-    /// What a policy would do: one that is there, or one that is not made yet.
+    /// Previews an existing or a proposed policy.
     pub(crate) async fn preview_policy(
         &self,
         _: &Caller,
@@ -134,7 +134,7 @@ impl Services {
                 let now = self.now(state);
                 let (spec, anchor) = match (asked, message.name.as_str()) {
                     (Some(mut spec), _) => {
-                        // The person may be about to change an existing policy.
+                        // The user may be about to change an existing policy.
                         if let Ok(Some(kept)) = resolve::policy(state, &spec.name).map(|id| state.policies().get(&id)) {
                             keep_schedule(&mut spec, message.spec.as_ref(), &kept.spec);
                         }
@@ -164,7 +164,7 @@ fn policy_message(state: &State, id: PolicyId) -> Answer<v1::Policy> {
     Ok(convert::policy(state, id, row))
 }
 
-/// The policy of that name, and where its spans count from; the built-in one can be looked at before it is made.
+/// The named policy, and the time from which its intervals count. The built-in policy can be previewed before it is created.
 fn spec_named(state: &State, name: &str, zone: &str, now: Time) -> Answer<(PolicySpec, Time)> {
     match resolve::policy(state, name) {
         Ok(id) => {

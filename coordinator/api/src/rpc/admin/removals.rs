@@ -1,6 +1,6 @@
-//! Has stores checked before a request gives up a copy, or relies on one.
+//! Checks stores before a request gives up a copy, or relies on one.
 //!
-//! ◆ Only a check that was queued for this very request counts. Its key follows from that of the request, so a repeated request finds the same jobs.
+//! ◆ Only a check that was queued for this very request counts. Its key is derived from the request's key, so a retry finds the same jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,13 +22,13 @@ use crate::state::{BATCH_MAX, State};
 use crate::view::convert;
 use crate::view::error::found;
 
-/// How often, and after which pause, a call looks whether its checks have ended. Then the caller has to ask again.
+/// How many times, and at what interval, a call polls its checks. After that, the caller must retry.
 const POLLS: u32 = 150;
 const POLL_PAUSE: Duration = Duration::from_millis(20);
-/// A check is cancelled if no worker could take it after this time, milliseconds. The workers of a lost site never come back.
+/// A check is cancelled if no worker can take it after this many milliseconds. The workers of a lost site never come back.
 const NO_WORKER_MS: i64 = 60_000;
 
-/// The ended checks of some stores.
+/// The finished check jobs, by store.
 #[derive(Debug, Default)]
 pub(super) struct Checked {
     vault: Option<VaultId>,
@@ -36,8 +36,7 @@ pub(super) struct Checked {
 }
 
 impl Services {
-    /// # Errors
-    /// [`Refused::Checking`] while a check still waits or runs.
+    /// Runs a check job on each store. Fails with [`Refused::Checking`] while a check is queued or running.
     pub(super) async fn check_stores(
         &self,
         caller: &Caller,
@@ -53,7 +52,7 @@ impl Services {
                 state.open_store_job(vault, store, task).filter(|_| !is_ours)
             });
             if let Some(job) = earlier {
-                // It has ended, or no worker has it, when the request comes again.
+                // Cancel another request's check. By the time of the retry, it has ended or no worker has it.
                 self.handle
                     .change_if_due(Actor::Cluster, Command::Cancel { job })
                     .await?;
@@ -100,7 +99,7 @@ impl Services {
         Err(Refused::Checking)
     }
 
-    /// Has the stores compared that lack something, so that copy jobs fill them again.
+    /// Marks incomplete stores as needing a resync, so that copy jobs fill them again.
     pub(super) async fn doubt_incomplete(&self, checked: &Checked) -> Answer<()> {
         let incomplete = checked.jobs.iter().filter(|(_, (_, job))| job.findings > 0);
         for (store, (id, job)) in incomplete {
@@ -115,7 +114,7 @@ impl Services {
         Ok(())
     }
 
-    /// ◆ Marks points that no checked store can restore. This comes before the removal, because a repeated request checks nothing after that.
+    /// ◆ Marks points that no checked store can restore. This precedes the removal, because a retry after the removal checks nothing.
     pub(super) async fn note_damaged(&self, checked: &Checked, damaged: &[PointId]) -> Answer<()> {
         let store = checked
             .jobs
@@ -190,14 +189,14 @@ impl Services {
 }
 
 impl Checked {
-    /// Whether the store could be read, whatever it lacks.
+    /// Whether the check could read the store, even if objects are missing.
     pub(super) fn has_ended_well(&self, store: u16) -> bool {
         self.jobs
             .get(&store)
             .is_some_and(|(_, job)| matches!(job.state, JobState::Done { .. }))
     }
 
-    /// Whether the store has everything that the log believes.
+    /// Whether the store has everything that the log expects.
     pub(super) fn has_passed(&self, store: u16) -> bool {
         self.has_ended_well(store) && self.jobs.get(&store).is_some_and(|(_, job)| job.findings == 0)
     }
@@ -207,7 +206,7 @@ impl Checked {
         !self.jobs.is_empty() && !self.jobs.keys().any(|store| self.has_ended_well(*store))
     }
 
-    /// Says what is wrong with the first store that has not passed.
+    /// The error for the first store that failed its check.
     pub(super) fn refusal(&self, state: &State) -> Option<Refused> {
         let (store, (id, job)) = self.jobs.iter().find(|(store, _)| !self.has_passed(**store))?;
         let vault = convert::vault_name(state, job.spec.vault);

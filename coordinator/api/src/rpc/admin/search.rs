@@ -1,4 +1,4 @@
-//! Searches all items: with words, in some order, and with counts. Pages of people are made from it.
+//! Searches, sorts and counts items, for console pages.
 
 use serde::Serialize;
 use tresor_proto::v1;
@@ -12,10 +12,10 @@ use crate::view::machine::machine_at;
 use crate::view::status::{Order, Search, Wanted};
 use crate::view::{convert, resolve};
 
-/// Longest text that is looked for, bytes.
+/// Maximum length of the search text, in bytes.
 pub(super) const TEXT_MAX: usize = 512;
 
-/// Whether a request asks for something that only a look at all items can answer. Others are answered from the state as it is now.
+/// Whether a request needs the census of all items. Other requests are served from the current state.
 pub(super) fn is_search(message: &v1::ListItemsRequest) -> bool {
     let texts = [&message.text, &message.policy, &message.host, &message.order];
     let has_text = texts.iter().any(|text| !text.is_empty());
@@ -31,7 +31,7 @@ fn wanted(state: &str) -> Answer<Wanted> {
 }
 
 impl Services {
-    /// Items that were found at most two seconds ago, as they are now.
+    /// Finds items in a census at most two seconds old, and returns their current state.
     pub(super) async fn search_items(&self, message: v1::ListItemsRequest) -> Answer<v1::ListItemsResponse> {
         #[derive(Serialize)]
         struct Filters<'m>([&'m str; 6], Vec<(&'m String, &'m String)>);
@@ -48,7 +48,7 @@ impl Services {
             &message.order,
         ];
         let filters = Filters(texts.map(String::as_str), message.labels.iter().collect());
-        // A page goes on at a place in the list, because the list has any order.
+        // The cursor is an offset, because the sort order is arbitrary.
         let page = Page::<u64>::read("found items", &filters, message.page_size, &message.page_token)?;
         let wanted = wanted(&message.state)?;
         let order = Order::read(&message.order);
@@ -72,7 +72,7 @@ impl Services {
                 .map_or(u64::from(message.skip), |after| after.saturating_add(1));
             let rest = found.items.iter().skip(usize::try_from(first).unwrap_or(usize::MAX));
             let (items, next_page_token) = page.fill((first..).zip(rest), |_, id| {
-                // It may be gone.
+                // The item may have been removed since the census.
                 let row = state.items().get(id)?;
                 let mut item = v1::Item {
                     machine_at: machine_at(state, &presence, *id),

@@ -1,4 +1,4 @@
-//! Signs browsers in and out. They get a token of their own, which lasts for half a day and has the role of the caller's.
+//! Signs browsers in and out. Each gets a session token that lasts 12 hours, with the role of the caller's token.
 
 use tresor_proto::token::ApiToken;
 use tresor_proto::v1;
@@ -13,9 +13,8 @@ use crate::state::command::{Command, VisitSpec};
 use crate::state::entry::Actor;
 use crate::view::fields;
 
-/// How long a browser is signed in, milliseconds.
 const SESSION_MS: i64 = 12 * 3600 * 1000;
-/// What is wrong if somebody cannot sign in or out.
+/// The field that sign-in and sign-out errors name.
 const SHOWN: &str = "authorization";
 
 impl Services {

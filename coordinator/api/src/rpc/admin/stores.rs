@@ -1,4 +1,4 @@
-//! Stores of a vault: adds them, changes them, takes them out, and exchanges their roles.
+//! Adds, changes and removes a vault's stores, and fails over between them.
 
 use tresor_proto::v1;
 use tresor_vocabulary::ids::{JobId, PointId, VaultId};
@@ -21,12 +21,12 @@ use crate::state::work::StoreJob;
 use crate::view::error::{found, shown};
 use crate::view::{convert, fields, resolve, stores};
 
-/// Longest label of a region, bytes.
+/// Maximum length of a region label, in bytes.
 const REGION_MAX: usize = 64;
-/// Points that an answer names.
+/// Maximum points listed in a response.
 const POINTS_NAMED: usize = 100;
 
-/// Whether a store follows whose role nobody said: so it is in another region than the main one, and so is a bucket beside a folder.
+/// Whether a store is asynchronous by default: its region differs from the main store's, or neither has one and only one is a directory.
 fn follows(state: &State, vault: VaultId, url: &str, region: &str) -> bool {
     let is_folder = |url: &str| url.starts_with("file:");
     state.vaults().get(&vault).is_some_and(|row| {
@@ -44,7 +44,7 @@ fn role(text: &str) -> Answer<Option<bool>> {
     }
 }
 
-/// The key of a request that belongs to another one.
+/// Derives a per-store idempotency key from the request's key.
 pub(super) fn key_for(key: &IdempotencyKey, number: u16) -> IdempotencyKey {
     let mut hasher = blake3::Hasher::new_derive_key("tresor 2026 a request for each store");
     hasher.update(key).update(&number.to_le_bytes());
@@ -52,7 +52,7 @@ pub(super) fn key_for(key: &IdempotencyKey, number: u16) -> IdempotencyKey {
 }
 
 impl Services {
-    /// The answer names the job that fills the store.
+    /// The response names the job that copies to the new store.
     pub(crate) async fn add_store(&self, caller: &Caller, message: v1::AddStoreRequest) -> Answer<v1::Store> {
         let url = fields::store_url("url", &message.url)?;
         let region = fields::line("region", message.region, REGION_MAX)?;
@@ -85,7 +85,7 @@ impl Services {
         self.store_now(vault, &url)
     }
 
-    /// One change at a time.
+    /// Accepts only one change per request.
     pub(crate) async fn set_store(&self, caller: &Caller, message: v1::SetStoreRequest) -> Answer<v1::Store> {
         let role = role(&message.role)?;
         let read_every = fields::span("read_every", &message.read_every)?;
@@ -152,7 +152,7 @@ impl Services {
         }
     }
 
-    /// Points that go with a lost store are given up in pieces.
+    /// The points of a lost store are given up in batches.
     pub(crate) async fn remove_store(
         &self,
         caller: &Caller,
@@ -176,7 +176,7 @@ impl Services {
         let mut removes = |state: &State| -> Answer<Command> {
             let vault = resolve::vault(state, &message.vault)?;
             let store = one_of_several(state, vault, &message.store)?;
-            // ◆ The log does not look at how the other stores are now.
+            // ◆ The log does not check the current contents of the other stores.
             let points = state.check_removal_with(vault, store, is_lost, &|other| checked.has_passed(other))?;
             given_up += points.len();
             let room = POINTS_NAMED - named.len();
@@ -217,14 +217,14 @@ impl Services {
         })
     }
 
-    /// ◆ Has the stores checked that would remain. With `lost`, also returns the points that none of them can restore, beyond those that the log gives up.
+    /// ◆ Checks the stores that would remain. With `lost`, also returns the points that none of them can restore, beyond those that the log gives up.
     async fn check_remaining(
         &self,
         caller: &Caller,
         message: &v1::RemoveStoreRequest,
     ) -> Answer<(Checked, Vec<PointId>)> {
         let key = match fields::key(&message.idempotency_key) {
-            // A dry run never needed a key.
+            // A dry run has never required an idempotency key.
             Err(_) if message.dry_run => tresor_vocabulary::ids::random_bytes(),
             key => key?,
         };
@@ -265,7 +265,7 @@ impl Services {
         Ok((checked, damaged))
     }
 
-    /// Whoever takes a store out accepts that backups are in fewer ones.
+    /// Lowers the write quorum to the number of remaining synchronous stores. Removing a store implies consent to that.
     async fn want_no_more_than_are_left(&self, caller: &Caller, vault: VaultId) -> Answer<()> {
         let fewer = self.handle.read(|state| {
             let row = state.stores().get(&vault)?;
@@ -305,7 +305,7 @@ impl Services {
         }
     }
 
-    /// Verifies a store. If a job does that already, the answer is that one.
+    /// Queues a verify of a store, or returns the equal job that is already open.
     async fn verify_in(
         &self,
         caller: &Caller,
@@ -385,7 +385,7 @@ impl Services {
             let key = fields::key(&message.idempotency_key)?;
             let is_done =
                 |state: &State| is_claiming(state, vault) || made_before(state, Kind::TurnStores, &key).is_some();
-            // Whoever cannot wait has no better store, and gives up no copy.
+            // An immediate failover skips the check: the user has no better store, and gives up no copy.
             if waits && !self.handle.read(is_done) {
                 let counting = self.handle.read(|state| {
                     let counts = |number: &u16| {
@@ -417,7 +417,7 @@ impl Services {
         })
     }
 
-    /// Does at once what the leader would do by itself for the stores of a vault.
+    /// Runs a vault's due replication steps now, instead of on the leader's next pass.
     pub(super) async fn copy_what_is_due(&self, vault: VaultId) -> Answer<()> {
         self.known().want_space(vault);
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
@@ -433,7 +433,7 @@ impl Services {
     }
 }
 
-/// A store of a vault that has others, too.
+/// Resolves a store name, and rejects a vault's only store.
 fn one_of_several(state: &State, vault: VaultId, name: &str) -> Answer<u16> {
     let store = resolve::store(state, vault, name)?;
     match state.stores().get(&vault).is_none_or(Stores::is_alone) {
@@ -445,14 +445,14 @@ fn one_of_several(state: &State, vault: VaultId, name: &str) -> Answer<u16> {
     }
 }
 
-/// Checks that the data of a store are deleted, after somebody has taken it out with them.
+/// Checks that a job deletes the store's data, after a removal that requested it.
 ///
-/// The leader may take out the same store at the same moment, because another one replaces it. Then the log forgets the store at once, and no job deletes anything.
+/// The leader may concurrently remove the same store, because another one replaces it. The log then drops the store, and no job deletes anything.
 pub(super) fn check_deletion(state: &State, vault: VaultId, store: u16) -> Answer<()> {
     let task = StoreTask::Empty;
     let row = state.stores().get(&vault);
     let is_known = row.is_some_and(|row| row.stores.contains_key(&store));
-    // No other store ever gets this number.
+    // Store numbers are never reused.
     let deletes = |job: &Job| job.spec.vault == vault && job.spec.work == Work::Store(StoreJob { store, task });
     if is_known || state.jobs().values().any(deletes) {
         return Ok(());
@@ -463,7 +463,7 @@ pub(super) fn check_deletion(state: &State, vault: VaultId, store: u16) -> Answe
     ))
 }
 
-/// Says which points would go with a store, and takes nothing out.
+/// Dry run: lists the points that the store's removal would give up.
 fn try_removal(
     state: &State,
     message: &v1::RemoveStoreRequest,
@@ -480,13 +480,12 @@ fn try_removal(
     })
 }
 
-/// Points as messages.
 fn some_named(state: &State, points: &[PointId]) -> impl Iterator<Item = v1::Point> {
     let rows = points.iter().filter_map(move |id| Some((*id, state.points().get(id)?)));
     rows.map(move |(id, point)| convert::point(state, id, point))
 }
 
-/// Stores by URLs, numbers or regions. Of a region, all are meant that can take backups now.
+/// Resolves stores by URL, number or region. A region selects all of its stores that can take backups now.
 fn stores_named(state: &State, vault: VaultId, row: &Stores, names: &[String]) -> Answer<Vec<u16>> {
     let is_claiming = is_claiming(state, vault);
     let can_lead = |(_, store): &(u16, &Store)| store.is_present() || is_claiming;
@@ -498,7 +497,7 @@ fn stores_named(state: &State, vault: VaultId, row: &Stores, names: &[String]) -
             all.push(resolve::store(state, vault, name)?);
             continue;
         }
-        // If none can, whoever checks them says why.
+        // If none can, keep them all, so that the later check reports why.
         if in_region.iter().any(can_lead) {
             in_region.retain(can_lead);
         }
@@ -509,13 +508,13 @@ fn stores_named(state: &State, vault: VaultId, row: &Stores, names: &[String]) -
     Ok(all)
 }
 
-/// Whether the vault is claimed now. Then its points are read from the store that somebody names, whatever the log knew of it.
+/// Whether the vault is being claimed. Its points are then read from the named store, whatever the log knew about that store.
 fn is_claiming(state: &State, vault: VaultId) -> bool {
     let row = state.vaults().get(&vault);
     row.is_some_and(|row| row.state == VaultState::Claiming)
 }
 
-/// Checks that backups could go on in these stores. The log checks only that they are whole.
+/// Checks that backups could continue in the failover targets. The log checks only that they are in sync.
 fn check_target(state: &State, presence: &Presence, vault: VaultId, (to, waits): (&[u16], bool)) -> Answer<()> {
     let Some(row) = state.stores().get(&vault).filter(|_| !is_claiming(state, vault)) else {
         return Ok(());
@@ -539,7 +538,7 @@ fn check_target(state: &State, presence: &Presence, vault: VaultId, (to, waits):
     check_least(state, vault, |number, _| to.contains(&number))
 }
 
-/// Checks that backups still write to as many stores as have to have each of them, if these are the direct ones. Otherwise no backup would count any more.
+/// Checks that the write quorum can be met if these stores are the synchronous ones. Otherwise no backup could commit.
 fn check_least(state: &State, vault: VaultId, is_direct: impl Fn(u16, &Store) -> bool) -> Answer<()> {
     match state.stores().get(&vault) {
         Some(row) => check_written(row.least, row.written(is_direct)),

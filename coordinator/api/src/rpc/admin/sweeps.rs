@@ -1,4 +1,4 @@
-//! Frees space in a vault now, tries it, or says whether that happens by itself.
+//! Starts, dry-runs, pauses and resumes a vault's garbage collection.
 
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
@@ -13,7 +13,7 @@ use crate::state::command::{Command, SweepKind};
 use crate::state::entry::Actor;
 use crate::view::{fields, resolve, sweep};
 
-/// ◆ Nothing begins that somebody does not know yet. While somebody knows no lists of packs, indexes would answer with packs that are about to be deleted.
+/// ◆ A feature starts only once all nodes support it. If a node lacks pack lists, indexes would return packs that are about to be deleted.
 pub(super) fn check_ready(unready: &[String], what: &str) -> Answer<()> {
     if unready.is_empty() {
         return Ok(());
@@ -27,7 +27,7 @@ pub(super) fn check_ready(unready: &[String], what: &str) -> Answer<()> {
 }
 
 impl Services {
-    /// The answer is how it stands after that.
+    /// Returns the garbage collection status after the action.
     pub(crate) async fn sweep_vault(&self, caller: &Caller, message: v1::SweepVaultRequest) -> Answer<v1::Sweep> {
         let min_age = fields::span("min_age", &message.min_age)?;
         let (begins, paused) = match message.action.as_str() {
@@ -49,7 +49,7 @@ impl Services {
             let begin = self.change(caller, Kind::BeginSweep, key, |state| {
                 let vault = resolve::vault(state, &message.name)?;
                 state.check_not_fenced(vault)?;
-                // Once the cluster has lists, workers that have not said their version get no work, and hold nothing up.
+                // Once the cluster uses pack lists, workers that have not reported their version get no work, so they block nothing.
                 if !state.knows_lists() {
                     check_ready(&sweeps::unready(state, &presence, now_ms), "free space")?;
                 }
@@ -74,14 +74,14 @@ impl Services {
         Ok(self.sweep_of(vault))
     }
 
-    /// Does at once what the leader would do by itself in a vault. Whoever waits for a cycle asks again and again, so that no step waits for the leader's next
-    /// look. Then a command that becomes the node of its home meanwhile goes on, too.
+    /// Runs a vault's due steps now. A waiting command polls this, so that no step waits for the leader's next pass.
+    /// The run then also continues if the command becomes the standalone node meanwhile.
     async fn sweep_what_is_due(&self, name: &str) -> Answer<v1::Sweep> {
         let vault = self.look(|state| Ok(resolve::vault(state, name)?)).await?;
         self.known().want_space(vault);
         let (presence, now_ms) = (self.presence(), self.clock.monotonic_ms());
         if presence.is_of_one_command() {
-            // Such a coordinator lets nothing expire by itself.
+            // A per-command node does not apply retention by itself.
             let expired = self.with_plans(|state, plans| pass::expired_in(state, plans, vault, self.now(state)));
             self.do_what_is_due(expired).await?;
         }
@@ -93,7 +93,7 @@ impl Services {
         Ok(self.sweep_of(vault))
     }
 
-    /// Queues the verifies that the leader would queue by itself. The node of one command does that only when it is asked.
+    /// Queues the due verify jobs. A per-command node does so only on request.
     async fn verify_what_is_due(&self, name: &str) -> Answer<v1::Sweep> {
         let vault = self.look(|state| Ok(resolve::vault(state, name)?)).await?;
         let mut verify_jobs = Vec::new();
@@ -111,7 +111,7 @@ impl Services {
         })
     }
 
-    /// The leader's own look may be faster.
+    /// Proposes the commands that are still due. The leader's own pass may have applied them first.
     pub(super) async fn do_what_is_due(&self, commands: Vec<Command>) -> Answer<()> {
         for command in commands {
             self.handle.change_if_due(Actor::Cluster, command).await?;
@@ -119,7 +119,7 @@ impl Services {
         Ok(())
     }
 
-    /// How it stands; all is empty before the first cycle.
+    /// A vault's garbage collection status; empty before the first run.
     fn sweep_of(&self, vault: VaultId) -> v1::Sweep {
         let stands = self.handle.read(|state| sweep::message(state, vault));
         stands.unwrap_or_default()

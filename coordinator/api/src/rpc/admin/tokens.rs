@@ -1,8 +1,7 @@
-//! Makes, lists and revokes tokens: those of people and programs, and those with which nodes join.
+//! Creates, lists and revokes API tokens and join tokens.
 //!
-//! Only the answer that makes a token contains its secret, and only the hash is stored. If that answer is lost, the
-//! caller can ask again. So the secret is not random, but follows from the request's key, the caller and the cluster
-//! key. Others cannot know it, and the same caller with the same key gets the same token again.
+//! Only the creation response contains a token's secret, and only its hash is stored. To allow a retry after a lost response, the secret
+//! is derived from the idempotency key, the caller and the cluster key. Others cannot compute it, and a retry gets the same token.
 
 use serde::{Deserialize, Serialize};
 use tresor_proto::tls::Fingerprint;
@@ -21,19 +20,18 @@ use crate::state::entry::{IdempotencyKey, Time};
 use crate::state::{State, Subject};
 use crate::view::{convert, fields, resolve};
 
-/// How long a join token is good if the caller does not say, milliseconds: the product's five days.
+/// Default lifetime of a join token.
 const JOIN_VALID_MS: i64 = 5 * 24 * 3600 * 1000;
-/// How long a join token can be good at most, milliseconds: it lets machines in, and is not a thing to keep.
+/// Maximum lifetime of a join token. The token admits hosts, so it should not be kept for long.
 const JOIN_VALID_MAX_MS: i64 = 90 * 24 * 3600 * 1000;
-/// How often a join token can be used at most: a rack, and many of them.
+/// Maximum uses of a join token, enough for many racks.
 const JOIN_USES_MAX: u32 = 10_000;
-/// What nodes join as.
 const NODE_ROLES: [&str; 2] = ["coordinator", "worker"];
 
-/// What secrets of tokens are derived for.
+/// The key derivation context for token ids and secrets.
 const CONTEXT: &str = "tresor control v1 token of a request";
 
-/// Where a page of tokens goes on: the newest first.
+/// The page cursor for tokens, newest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Newest {
     created: Time,
@@ -41,7 +39,7 @@ struct Newest {
 }
 
 impl Services {
-    /// The id and secret that belong to a caller's key.
+    /// Derives a token's id and secret from the caller and its idempotency key.
     pub(super) fn derived(&self, caller: &Caller, key: IdempotencyKey, what: &str) -> (TokenId, Secret) {
         let input = postcard::to_stdvec(&(&caller.actor, key, what)).expect("plain data, and memory can be had");
         let id = self.key.derive(CONTEXT, &[b"id ".as_slice(), &input].concat());
@@ -123,8 +121,7 @@ impl Services {
         })
     }
 
-    /// The end of the token that was made under a key, if it is the one to be shown now. None if another caller made
-    /// it, or if the cluster key was another one.
+    /// Returns the expiry of the token that was created under a key. Fails if another caller created it, or if the cluster key was different.
     fn is_token(&self, about: Subject, id: TokenId, hash: [u8; 32]) -> Answer<Option<Time>> {
         self.handle.read(|state| match state.tokens().get(&id) {
             Some(token) if about == Subject::Token(id) && token.hash == hash => Ok(token.expires),
@@ -162,7 +159,7 @@ impl Services {
     }
 }
 
-/// There are ten thousand at most: sorted anew for each page.
+/// Sorts again for each page, because there are at most ten thousand tokens.
 fn newest_first(state: &State, after: Option<Newest>) -> Vec<Newest> {
     let key = |newest: &Newest| std::cmp::Reverse((newest.created, newest.token));
     let mut rows: Vec<Newest> = state

@@ -1,4 +1,4 @@
-//! Adds vaults, shows them, and forgets them. A worker's job makes or claims a new one.
+//! Adds, shows and removes vaults. A worker's job creates or claims a new vault.
 
 use tresor_proto::v1;
 use tresor_vocabulary::ids::VaultId;
@@ -20,12 +20,12 @@ use crate::state::rows::{Vault, VaultState};
 use crate::view::error::found;
 use crate::view::{convert, fields, resolve};
 
-/// How disks can be cut: the profiles of the vault format, by their names in a vault's header.
+/// The chunking profiles, as named in a vault's header.
 const PROFILES: [&str; 3] = ["grain-32k", "grain-64k", "fixed-64k"];
-/// Longest label of a region, bytes.
+/// Maximum length of a region label, in bytes.
 const REGION_MAX: usize = 64;
 
-/// The vault and the key in a key file. What is wrong with the file is said without any of its text.
+/// Parses a key file into its vault id and key. Errors never quote the file.
 pub(super) fn read_key_file(bytes: &[u8]) -> Answer<(VaultId, Zeroizing<[u8; 32]>)> {
     let wrong = |why: &str| Refused::invalid("key_file", why);
     if bytes.len() > key_file::LENGTH_MAX {
@@ -36,7 +36,7 @@ pub(super) fn read_key_file(bytes: &[u8]) -> Answer<(VaultId, Zeroizing<[u8; 32]
 }
 
 impl Services {
-    /// Enters a vault; the answer is the job that makes or claims it.
+    /// Registers a vault, and returns the job that creates or claims it.
     pub(crate) async fn create_vault(&self, caller: &Caller, message: v1::CreateVaultRequest) -> Answer<v1::Job> {
         let key = fields::key(&message.idempotency_key)?;
         let url = fields::store_url("url", &message.url)?;
@@ -46,7 +46,7 @@ impl Services {
             profile => fields::one_of("profile", profile, &PROFILES)?,
         };
         let (vault, secret, origin) = match (message.take_over, message.key_file.as_ref()) {
-            // Its key stays with the command that lends it.
+            // The key stays with the command that lends it.
             (take_over, []) if !message.lent.is_empty() => {
                 let vault = lending::lent_vault(self, &message.lent)?;
                 let origin = match take_over {
@@ -64,7 +64,7 @@ impl Services {
                 let vault = VaultId::random();
                 (vault, Some(self.key.vault_key(vault)), VaultOrigin::Make)
             }
-            // The caller has saved the key. The job makes the vault with it. Or the caller has made the vault: then the job checks that nobody has written to it.
+            // The caller has saved the key, and the job creates the vault with it. If the caller created the vault, the job checks that it is unused.
             (false, file) => {
                 let (vault, secret) = read_key_file(file)?;
                 (vault, Some(secret), VaultOrigin::Make)
@@ -92,7 +92,7 @@ impl Services {
         self.job_of(made, "claim")
     }
 
-    /// The key of a vault, as the log keeps it.
+    /// Wraps a vault's key for storage in the log.
     pub(super) fn wrapped_key(&self, vault: VaultId, secret: &[u8; 32]) -> Answer<Vec<u8>> {
         let wrapped = self.key.wrap_for_log(Purpose::VaultKey(vault), secret);
         wrapped.map_err(Refused::secrets(format!("wrap the key of vault {vault}")))
@@ -128,8 +128,7 @@ impl Services {
         .await
     }
 
-    /// Starts a job that writes a new catalogue, if a vault's newest one lacks something. The same job compares
-    /// doubtful dates. Returns the job, or none if nothing is missing.
+    /// Queues a job that writes a new catalogue, if the newest is outdated. That job also checks doubtful point dates. Returns no job if none is due.
     pub(crate) async fn put_catalogue(
         &self,
         _: &Caller,
@@ -153,7 +152,7 @@ impl Services {
         Ok(v1::PutCatalogueResponse { job })
     }
 
-    /// Deletes the data of a vault for ever. Only somebody at the home may want that, and not a program that has a token of a cluster.
+    /// Permanently deletes a vault's data. Only standalone mode allows this, so that no cluster token can do it.
     pub(crate) async fn delete_vault(&self, caller: &Caller, message: v1::DeleteVaultRequest) -> Answer<v1::Job> {
         let key = fields::key(&message.idempotency_key)?;
         if !self.presence().is_of_home() {
@@ -176,7 +175,7 @@ impl Services {
         self.job_of(made, "delete")
     }
 
-    /// Forgets a vault, one with many points in pieces; its objects stay.
+    /// Removes a vault from the state, in batches if it has many points. Its objects stay in the store.
     pub(crate) async fn remove_vault(&self, caller: &Caller, message: v1::RemoveVaultRequest) -> Answer<v1::Empty> {
         let removing = self.change(caller, Kind::RemoveVault, &message.idempotency_key, |state| {
             let vault = resolve::vault(state, &message.name)?;
@@ -188,7 +187,7 @@ impl Services {
             row.is_some_and(|row| row.state == VaultState::Removing)
         };
         while self.handle.read(is_going) {
-            // The leader may take the next piece itself.
+            // The leader may remove the next batch itself.
             let next = Command::RemoveVault { vault };
             self.handle.change_if_due(Actor::Cluster, next).await?;
         }

@@ -14,13 +14,13 @@ use crate::node::{Leadership, NodeError};
 use crate::rpc::context::{Pieces, Services};
 use crate::rpc::refused::{Answer, Refused};
 
-/// Watchers of one coordinator at a time. Each looks at one job ten times a second at most, and costs some kilobytes.
+/// Maximum concurrent watchers per coordinator. Each polls one job at most ten times a second, and costs a few kilobytes.
 pub(super) const WATCHES_MAX: usize = 1000;
-/// How often progress is looked at: it comes with beats, every few seconds.
+/// The poll interval for progress, which arrives with heartbeats every few seconds.
 const TICK: Duration = Duration::from_secs(1);
-/// How long a look follows another at least: entries can come by hundreds in a second, and all watchers look at each.
+/// Minimum interval between polls. Hundreds of log entries may arrive per second, and each wakes all watchers.
 const GATHER: Duration = Duration::from_millis(100);
-/// How long at first, and then twice as long each time: a command waits for the end of a short job.
+/// The initial interval, which doubles with each poll. It is short, because a command may be waiting for a short job.
 const GATHER_FIRST: Duration = Duration::from_millis(2);
 
 pub(super) type JobStream = Pieces<v1::Job>;
@@ -31,7 +31,7 @@ struct Watching {
     sent: v1::Job,
     applied: watch::Receiver<u64>,
     leadership: watch::Receiver<Leadership>,
-    /// When it may look again, and how long it rests after that look.
+    /// The earliest time of the next poll. `rest` is the interval after that poll.
     rested: Instant,
     rest: Duration,
     _permit: OwnedSemaphorePermit,
@@ -44,7 +44,7 @@ pub(super) async fn watch_job(services: &Services, watches: &Arc<Semaphore>, id:
         .map_err(|_| Refused::Busy("too many commands watch jobs now"))?;
     services.handle.barrier().await?;
     let job = JobId(id);
-    // Subscribe before looking, so that no later change is missed.
+    // Subscribe before reading, so that no later change is missed.
     let mut applied = services.handle.applied();
     applied.mark_unchanged();
     let sent = services.job_now(job)?;
@@ -76,13 +76,13 @@ impl Watching {
         (!has_ended).then_some(self)
     }
 
-    /// Waits until the job is another than was sent.
+    /// Waits until the job differs from the last one sent.
     async fn change(&mut self) -> Answer<()> {
         loop {
             tokio::select! {
                 changed = self.applied.changed() => {
                     changed.map_err(|_| NodeError::Stopping)?;
-                    // If the last look was long ago, look at once, because people wait for the end of a job.
+                    // After a quiet period, poll at once, because users wait for the end of a job.
                     tokio::time::sleep_until(self.rested).await;
                     self.rested = Instant::now() + self.rest;
                     self.rest = (self.rest * 2).min(GATHER);

@@ -1,4 +1,4 @@
-//! Takes what workers find out about stores. Only news becomes an entry of the log.
+//! Handles workers' reports about store conditions. Only changes are written to the log.
 
 use tresor_proto::v1::{self, report_store_request::Finding};
 use tresor_vocabulary::failure::Kind;
@@ -37,8 +37,8 @@ impl AgentService {
         Ok(v1::ReportStoreResponse {})
     }
 
-    /// ◆ A backup that began before an eviction may rely on evicted packs. If it was killed after its manifest, no commit has refused it. So its adopted point counts
-    /// as harmed until a verify has read it.
+    /// ◆ A backup that began before an eviction may rely on evicted packs. If it was killed after writing its manifest, no commit has rejected it.
+    /// So its adopted point is marked as damaged until a verify has read it.
     pub(super) async fn doubt_adopted(&self, vault: VaultId, made: Vec<(PointId, SessionId)>) -> Answer<()> {
         let handle = &self.services.handle;
         for (point, session) in made {
@@ -60,7 +60,7 @@ impl AgentService {
         Ok(())
     }
 
-    /// Notes a failure that casts doubt on what a store holds. It counts until a verify has looked into it.
+    /// Records a failure that makes a store's contents suspect. The suspicion lasts until a verify has checked the store.
     pub(super) async fn suspect_store(&self, job: JobId, failure: &Failure) {
         let handle = &self.services.handle;
         let Some(command) = handle.read(|state| suspicion(state, job, failure)) else {
@@ -72,13 +72,13 @@ impl AgentService {
     }
 }
 
-/// What the log does not know of a finding yet.
+/// The part of a report that the log does not have yet.
 fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<Option<StoreFinding>> {
     let known = state.condition(vault, store);
     Ok(match finding {
         Finding::Access(access) => {
             let claim = state.vaults().get(&vault).and_then(|row| row.state.claim());
-            // A store that is still to be compared gets our claim from its copy job.
+            // A store that awaits a resync gets our claim from its copy job.
             let row = state.stores().get(&vault).and_then(|row| row.stores.get(&store));
             let had_claim = row.is_none_or(Store::counts);
             let fault = Fault::ALL.into_iter().find(|fault| fault.word() == access.state);
@@ -94,14 +94,14 @@ fn news(state: &State, vault: VaultId, store: u16, finding: Finding) -> Answer<O
             let kept = before.filter(|_| !seen.is_complete).cloned().unwrap_or_default();
             let lifecycle = Lifecycle {
                 has_versions: seen.has_versions || kept.has_versions,
-                // Each object has another date.
+                // Keep the first expiry text, because each object reports a different date.
                 expiry: if kept.expiry.is_empty() {
                     words::cut(&seen.expiry)
                 } else {
                     kept.expiry
                 },
             };
-            // The first answer is noted in any case. That raises the form of the log while all coordinators are there, which a later outage may need.
+            // Always record the first report. That raises the log version while all coordinators are up, which a later outage may need.
             (before != Some(&lifecycle)).then_some(StoreFinding::Lifecycle(lifecycle))
         }
         Finding::Suspicion(why) => {
@@ -119,7 +119,7 @@ fn suspicion(state: &State, id: JobId, failure: &Failure) -> Option<Command> {
     let vault = job.spec.vault;
     let main = state.stores().get(&vault).map_or(FIRST_STORE, |row| row.main);
     let is_loss = matches!(failure.kind, Kind::Corrupt | Kind::Missing);
-    // If a verify cannot read a store, nobody knows what is there.
+    // If a verify cannot read a store, its contents are unknown.
     let is_unread = is_loss || matches!(failure.kind, Kind::Retry | Kind::Denied | Kind::Invalid);
     let (store, point) = match &job.spec.work {
         Work::Store(StoreJob {
@@ -128,7 +128,7 @@ fn suspicion(state: &State, id: JobId, failure: &Failure) -> Option<Command> {
         }) if is_unread => (*store, None),
         Work::Verify(VerifyJob { point: None, .. }) if is_unread => (main, None),
         Work::Sweep(_) if is_loss => (main, None),
-        // With several stores, copy jobs find out which one it is.
+        // With several stores, copy jobs find the affected one.
         Work::Backup(_) if failure.kind == Kind::Missing && state.stores_of(vault).len() == 1 => (main, None),
         work if failure.kind == Kind::Corrupt => (main, Some(work.point()?)),
         _ => return None,

@@ -1,4 +1,4 @@
-//! What workers read from the log: the points of a vault, and the contents of its catalogue.
+//! Streams state to workers: a vault's points, and the contents of its catalogue.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -20,17 +20,17 @@ use crate::state::work::{StoreJob, SweepJob};
 use crate::view::catalogue::{Catalogue, Encoder};
 use crate::view::error::found;
 
-/// Points in a message of a stream: at 80 bytes each a tenth of a megabyte.
+/// Points per stream message: about 0.1 MB at 80 bytes each.
 const POINTS_A_MESSAGE: usize = 1000;
-/// Items and points that one look of a stream goes through: a few milliseconds, in which nothing can be applied.
+/// Items and points that one batch scans. That takes a few milliseconds, during which no log entry can be applied.
 const LOOK: usize = 10_000;
 /// Bytes of a catalogue's state in a message.
 const PIECE_BYTES: usize = 256 << 10;
-/// Hidden points in a message: at 70 bytes each a quarter of a megabyte.
+/// Soft-deleted points per message: about 0.25 MB at 70 bytes each.
 const HIDDEN_A_MESSAGE: usize = 4000;
 
 impl AgentService {
-    /// What the catalogue of a lease holds.
+    /// Streams the catalogue contents for a lease's vault.
     pub(super) async fn catalogue(
         &self,
         worker: WorkerId,
@@ -43,7 +43,7 @@ impl AgentService {
             let (row, attempt) = own_attempt(state, worker, job, epoch)?;
             let compares_dates = match row.spec.work {
                 Work::Catalogue => true,
-                // Before anything is deleted, the store says which list it is deleted by.
+                // Before any deletion, the store's catalogue must name the pack list that the deletion follows.
                 Work::Sweep(SweepJob {
                     part: SweepPart::Delete,
                     ..
@@ -87,7 +87,7 @@ impl AgentService {
         if undated.is_empty() {
             return undated;
         }
-        // While a coordinator has the older version, the log accepts no dates, so nobody should read manifests in vain. This changes nothing else.
+        // Probe with an empty command. The log rejects dates while a coordinator has the older version, so reading manifests would be wasted.
         let nothing = Command::DatePoints { points: Vec::new() };
         match handle.change(Actor::Cluster, None, nothing).await {
             Ok(_) => undated,
@@ -132,7 +132,7 @@ impl AgentService {
                         store,
                         task: StoreTask::Verify(_) | StoreTask::Test,
                     }) => Some(store),
-                    // Of a store that does not count, the log knows no points. So all are looked for.
+                    // The log knows no points of a store that needs a resync. So the check looks for all points.
                     Work::Store(StoreJob {
                         store,
                         task: StoreTask::Check,
@@ -157,7 +157,7 @@ impl AgentService {
             };
             let points = all_points(handle.clone(), share);
             return Ok(match request.given_up {
-                // These come last, so that a point is among them or the others if it is given up now.
+                // Given-up points come last, so that a point that is given up concurrently is in at least one of the two lists.
                 true => points.chain(all_given_up(handle, share)).boxed(),
                 false => points.boxed(),
             });
@@ -176,7 +176,7 @@ impl AgentService {
         Ok(stream::iter([Ok(message)]).boxed())
     }
 
-    /// The vault and the work of a lease, also after its end, of the worker that has or had it.
+    /// The vault and work of a lease that this worker holds or once held.
     pub(super) fn job_of(&self, worker: WorkerId, id: Option<&v1::LeaseId>) -> Answer<(VaultId, Work)> {
         let (job, epoch) = words::lease_id(id)?;
         self.services.handle.read(|state| {
@@ -203,34 +203,34 @@ pub(super) fn point_message(state: &State, id: PointId) -> Option<v1::AgentPoint
     })
 }
 
-/// Some items of a vault: whoever shares them with others asks for the same `parts` and another `number`.
+/// One partition of a vault's items. Workers that share the items request the same `parts` and different values of `number`.
 #[derive(Debug, Clone, Copy)]
 struct Share {
     vault: VaultId,
     number: u32,
     /// 0: all items.
     parts: u32,
-    /// Points that people forgot by this entry of the log or later are left out. The marks of this cycle may not have seen them as forgotten. So their manifests
-    /// have to stay for the next one, which finds out by them which data are theirs.
+    /// Omits points that users forgot at or after this log index. This run's mark phase may not have seen them as forgotten.
+    /// So their manifests must stay for the next run, which uses them to find their data.
     forgotten_before: u64,
-    /// Points that were given up are left out if this store does not show them any more.
+    /// Omits given-up points whose manifests this store no longer has.
     shown_in: Option<u16>,
-    /// Points that count are left out if this store is still to get them. Who verifies it misses none of these.
+    /// Omits live points that are not yet replicated to this store, so that a verify does not report them as missing.
     whole_in: Option<u16>,
-    /// So are those that nobody could copy there. Only a test goes without them: if a verify misses them, a compare tries to bring them again.
+    /// Also omits points that could not be copied there. Only a test does so: if a verify finds them missing, a resync retries the copy.
     is_tested: bool,
 }
 
 impl Share {
     fn has(self, item: ItemId) -> bool {
-        // Ids are drawn, so all shares have about as many.
+        // Ids are random, so the partitions have about equal sizes.
         self.parts == 0 || u128::from_be_bytes(item.0) % u128::from(self.parts) == u128::from(self.number)
     }
 }
 
-/// Some points of a vault, for items after the given one. Also returns the item after which the next look continues.
+/// One batch of a vault's points, for the items after `after`. Also returns the cursor for the next batch.
 ///
-/// ◆ All points of an item come from one look. So marks miss no point that a later point of the item follows.
+/// ◆ All points of an item come from one batch. So the mark phase misses no point that a later point of the item follows.
 fn some_points(state: &State, share: Share, after: Option<ItemId>) -> (Vec<v1::AgentPoint>, Option<ItemId>) {
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let mut points = Vec::new();
@@ -253,7 +253,7 @@ fn some_points(state: &State, share: Share, after: Option<ItemId>) -> (Vec<v1::A
     (points, None)
 }
 
-/// Some points of a vault that are given up, after the given one. Also returns the point after which the next look continues.
+/// One batch of a vault's given-up points, after `after`. Also returns the cursor for the next batch.
 fn some_given_up(state: &State, share: Share, after: Option<PointId>) -> (Vec<v1::AgentPoint>, Option<PointId>) {
     let requests = state.forgotten().iter().filter(|(_, row)| row.vault == share.vault);
     let forgotten = requests.flat_map(|(entry, row)| row.points.iter().map(|point| (*point, *entry)));
@@ -279,17 +279,17 @@ fn some_given_up(state: &State, share: Share, after: Option<PointId>) -> (Vec<v1
     (points, None)
 }
 
-/// All points of a share, looked up as they are read. Points that come or go meanwhile may be among them or not.
+/// Streams a partition's points lazily. Points that are added or removed meanwhile may or may not be included.
 fn all_points(handle: Handle, share: Share) -> impl Stream<Item = Result<v1::AgentPoints, Status>> + Send {
     in_looks(handle, move |state, after| some_points(state, share, after))
 }
 
-/// All points of a share that are given up, as [`all_points`].
+/// Like [`all_points`], for given-up points.
 fn all_given_up(handle: Handle, share: Share) -> impl Stream<Item = Result<v1::AgentPoints, Status>> + Send {
     in_looks(handle, move |state, after| some_given_up(state, share, after))
 }
 
-/// Points in messages. Each `look` continues after what the one before returned.
+/// Streams points in batches. Each call of `look` continues from the cursor that the previous call returned.
 fn in_looks<K: Send + 'static>(
     handle: Handle,
     look: impl Fn(&State, Option<K>) -> (Vec<v1::AgentPoint>, Option<K>) + Send + 'static,
@@ -308,7 +308,7 @@ fn in_looks<K: Send + 'static>(
     })
 }
 
-/// The messages that name points to be compared; they come before all others.
+/// The messages with the points whose dates need checking. They precede all other messages.
 fn undated_messages(undated: Vec<v1::AgentPoint>) -> impl Iterator<Item = v1::CataloguePiece> + Send {
     let mut undated = undated.into_iter();
     std::iter::from_fn(move || {
@@ -320,7 +320,7 @@ fn undated_messages(undated: Vec<v1::AgentPoint>) -> impl Iterator<Item = v1::Ca
     })
 }
 
-/// The messages of a catalogue: hidden and held points first, then the state, which is not copied as a whole.
+/// A catalogue's messages: soft-deleted and held points first, then the state, which is sliced without copying.
 fn catalogue_messages(
     catalogue: Catalogue,
     list: Option<v1::ListName>,

@@ -1,4 +1,4 @@
-//! What workers say of work that they do apart.
+//! Handles workers' reports about detached jobs.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +14,14 @@ use crate::state::entry::Actor;
 use crate::state::work::FilesJob;
 use crate::view::fields::line;
 
-/// Longest name of who reads files, bytes.
+/// Maximum length of a file reader's name, in bytes.
 const BY_MAX: usize = 255;
-/// Paths of one call.
+/// Maximum paths per call.
 const PATHS_MAX: usize = 1000;
-/// Bytes of paths in one entry of the audit trail, which cuts a text of more than 512.
+/// Bytes of paths per audit entry. The audit trail truncates texts longer than 512 bytes.
 const PATHS_BYTES: usize = 180;
 
-/// Jobs of processes without a lease that are over, and those that the log does not know.
+/// The jobs of lease-less detached processes that have ended, and those that are unknown to the log.
 pub(super) fn over(state: &State, apart: &[v1::Apart]) -> (Vec<u64>, Vec<u64>) {
     let with = |wanted: Standing| -> Vec<u64> {
         let of = apart.iter().filter(|process| {
@@ -33,7 +33,7 @@ pub(super) fn over(state: &State, apart: &[v1::Apart]) -> (Vec<u64>, Vec<u64>) {
     (with(Standing::Ended), with(Standing::Unknown))
 }
 
-/// The points that processes of some jobs read.
+/// The points that the processes of `jobs` read.
 pub(super) fn points_of(apart: &[v1::Apart], jobs: &[u64]) -> BTreeSet<PointId> {
     let of_jobs = apart.iter().filter(|process| jobs.contains(&process.job));
     of_jobs
@@ -41,7 +41,7 @@ pub(super) fn points_of(apart: &[v1::Apart], jobs: &[u64]) -> BTreeSet<PointId> 
         .collect()
 }
 
-/// Paths in as many texts as the audit trail needs to name each of them whole.
+/// Splits paths into texts that fit audit entries, so that no path is truncated.
 fn texts(paths: &[String]) -> Vec<String> {
     let mut texts: Vec<String> = Vec::new();
     for path in paths {
@@ -62,7 +62,7 @@ fn texts(paths: &[String]) -> Vec<String> {
 }
 
 impl AgentService {
-    /// Writes into the audit trail who reads which files.
+    /// Records in the audit trail who reads which files.
     pub(super) async fn note_files(
         &self,
         worker: WorkerId,

@@ -1,4 +1,4 @@
-//! What a worker is told with a lease: what its job needs, and no more.
+//! Builds the lease message, which gives a worker only what its job needs.
 
 use tresor_proto::damage::Damage;
 use tresor_proto::v1;
@@ -12,10 +12,7 @@ use crate::state::sweeps::ListRow;
 use crate::state::work::Grant;
 pub use crate::state::work::LeaseError;
 
-/// The lease of a running attempt, still without the vault's key.
-///
-/// # Errors
-/// If the attempt has ended.
+/// The lease of a running attempt, without the vault's key. Fails if the attempt has ended.
 pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Result<v1::Lease, LeaseError> {
     let job = state.jobs().get(&job_id).ok_or(LeaseError::Ended)?;
     let attempt = job
@@ -43,7 +40,7 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
     };
     let told = vault_message(state, job.spec.vault, vault);
     let list = match job.spec.work {
-        // ◆ It says which packs are missing for a reason, and which manifests are points. A list that may never count says nothing of that.
+        // ◆ The pack list says which packs were deleted on purpose, and which manifests are points. A list that may never be valid cannot.
         Work::Store(_) => {
             let counting = state.sweeps().get(&job.spec.vault).and_then(|row| row.list.as_ref());
             counting.map(list_name)
@@ -66,14 +63,14 @@ pub fn message(state: &State, job_id: JobId, epoch: Epoch, lease_ms: u64) -> Res
             ..told
         }),
         findings: vault.findings,
-        // Who tells it knows.
+        // The caller fills in these two fields.
         traceparent: String::new(),
         limit: None,
         work: Some(work),
     })
 }
 
-/// On what nobody may rely. A backup does not rely on packs either that are in none of the stores to which it writes, and stores their data again.
+/// The data that the job must not rely on. For a backup this includes packs that none of its target stores has, so it uploads their data again.
 fn damage(state: &State, job: &Job) -> Damage {
     let vault = job.spec.vault;
     let known = state.known_damage(vault);
@@ -83,7 +80,7 @@ fn damage(state: &State, job: &Job) -> Damage {
     }
 }
 
-/// What a worker has to know of a vault to read there, still without its key.
+/// The vault details that a worker needs for reading, without the key.
 pub fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVault {
     let (claim, cluster, header) = match vault.state {
         VaultState::Ready(claim) | VaultState::Deleting { claim, .. } => {
@@ -112,15 +109,15 @@ pub fn vault_message(state: &State, id: VaultId, vault: &Vault) -> v1::LeaseVaul
     }
 }
 
-/// What a worker is told of a vault's lists of packs.
+/// The status of a vault's pack lists, as sent to workers. Garbage collection runs are identified by their `begin`.
 #[derive(Debug, Default)]
 pub(super) struct Lists {
     pub(super) newest: Option<v1::ListName>,
-    /// Begin of the newest cycle that has ended after its list counted.
+    /// The newest run that ended after its list became valid.
     pub(super) known: u64,
-    /// Begins of those that ended since, and whose lists never counted.
+    /// Runs that ended since then, and whose lists never became valid.
     pub(super) uncounted: Vec<u64>,
-    /// Begin of the one that runs.
+    /// The active run.
     pub(super) cycle: u64,
 }
 
@@ -134,7 +131,6 @@ pub(super) fn lists(state: &State, vault: VaultId) -> Lists {
     })
 }
 
-/// A list of packs, as messages name it.
 pub fn list_name(list: &ListRow) -> v1::ListName {
     v1::ListName {
         cluster: list.name.cluster,

@@ -1,4 +1,4 @@
-//! Machines that run: workers say which they see, and groups of them meet at one moment.
+//! Handles workers' VM inventory reports, and the barrier for consistency groups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,17 +15,17 @@ use crate::node::NodeError;
 use crate::state::command::Work;
 use crate::state::work::GroupBackupJob;
 
-/// Machines that one worker tells of: more than any host runs.
+/// Maximum VMs in one worker's report, which is more than any host runs.
 const MACHINES_MAX: usize = 10_000;
-/// What is kept of a machine's metadata, entries; and of the items whose bitmaps it has.
+/// Maximum metadata entries and dirty bitmaps that are kept per VM.
 const METADATA_MAX: usize = 64;
 const MARKS_MAX: usize = 256;
-/// How long a call waits for other jobs of a group. The worker then asks again.
+/// How long a call waits for the other jobs of a group. The worker then retries.
 const WAIT_MAX: Duration = Duration::from_secs(25);
-/// How often it looks: guests are held meanwhile.
+/// The barrier's poll interval. It is short, because guests are frozen meanwhile.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// A machine as a worker tells of it. What is too long is cut: one odd machine is no reason to see none.
+/// Parses a reported VM. Oversized values are truncated, so that one odd VM does not fail the whole report.
 fn seen(message: &v1::SeenMachine) -> Answer<(MachineId, Seen)> {
     let machine = MachineId(words::fixed("machines.uuid", &message.uuid)?);
     let name = match words::cut(&message.name) {
@@ -78,7 +78,7 @@ fn next_word(next: Option<Next>) -> &'static str {
 }
 
 impl AgentService {
-    /// Takes which machines a worker sees, and says which bitmaps are of no use any more.
+    /// Records a worker's VM inventory, and returns the obsolete dirty bitmaps.
     pub(super) async fn report_machines(
         &self,
         worker: WorkerId,
@@ -92,10 +92,10 @@ impl AgentService {
         }
         let machines = machines.iter().map(seen);
         let machines: BTreeMap<MachineId, Seen> = machines.collect::<Result<_, _>>()?;
-        // ◆ An old state would call bitmaps useless that a newer one needs.
+        // ◆ A stale state would declare bitmaps obsolete that the current state needs.
         self.services.handle.barrier().await?;
         self.check_life(worker, life)?;
-        // In the order of the node's task: the state first.
+        // Lock the state before the presence table, as the node's task does.
         let forget = self.services.handle.read(|state| {
             let marks = machines.iter().flat_map(|(machine, seen)| {
                 let useless = seen.marked_by.iter();
@@ -112,7 +112,7 @@ impl AgentService {
         Ok(v1::ReportMachinesResponse { forget })
     }
 
-    /// Answers a job of a group when all of them are as far.
+    /// The group barrier: responds to a job once all jobs of its group have reached the same phase.
     pub(super) async fn gather(&self, worker: WorkerId, request: v1::GatherRequest) -> Answer<v1::GatherResponse> {
         let life = words::life(&request.life)?;
         let lease = words::lease_id(request.lease.as_ref())?;

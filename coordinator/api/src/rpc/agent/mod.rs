@@ -1,20 +1,19 @@
-//! What workers ask of the leader: work, its renewal, its end.
+//! The API for workers: they acquire, renew and end leases.
 //!
-//! Nothing here decides what counts. A lease is an entry of the log, and so is its end; what a worker says is passed on in its name, and the log
-//! refuses what is not its own or not the present one. Two things are kept beside the log, by the leader alone: when a worker was heard of, and how
-//! far its jobs are.
+//! These handlers decide nothing. A lease and its end are log entries. Reports are proposed in the worker's name, and the log rejects foreign or
+//! stale leases. Only the leader keeps two things outside the log: when each worker was last seen, and the progress of its jobs.
 //!
-//! - `work`: a process registers, waits for work, and renews what it has;
-//! - `lease`: what a worker is told with a lease;
-//! - `reports`: the end of an attempt, and what was found;
-//! - `detached`: its detached jobs: which processes go on, and who reads files there;
-//! - `contents`: what workers read of the log: points, and what a catalogue seals;
-//! - `machines`: which machines workers see, and how groups of them meet at one moment;
-//! - `watch`: what concerns all work of a process: the map of the index's slots and its vaults;
-//! - `slot_map`: that map as a message;
-//! - `stores`: what there is to say of vaults with several stores;
-//! - `regrant`: an owner of slots lost what it had of them;
-//! - `words`: from messages to commands.
+//! - `work`: registration, the lease poll and heartbeats;
+//! - `lease`: the lease message;
+//! - `reports`: the end of an attempt, and its results;
+//! - `detached`: which detached processes may continue, and the audit of file reads;
+//! - `contents`: streams of points and catalogue contents;
+//! - `machines`: the VM inventory, and the barrier for consistency groups;
+//! - `watch`: the slot map and the index's vaults;
+//! - `slot_map`: the slot map message;
+//! - `stores`: replication of multi-store vaults;
+//! - `regrant`: new grants after an owner lost its slot data;
+//! - `words`: conversion of messages to commands.
 
 mod conditions;
 mod contents;
@@ -52,21 +51,20 @@ use crate::state::entry::Actor;
 use crate::state::rows::{Attempt, Job};
 use crate::view::error::found;
 
-/// The target of what whoever asked for a job is told besides. A command that is a coordinator for its own job leaves it out of its lines.
+/// The tracing target for events that the job's requester also receives. A command that coordinates its own job filters them from its output.
 pub const ASKED: &str = "tresor_coordinator::asked";
 
-/// Keys of vaults beside the log: those of the home whose node this is. There they are changed, and what the log has is of when a vault was taken over.
+/// Vault keys from the standalone node's home. Key changes happen there, while the log keeps the key from the time of the takeover.
 pub trait KeysHere: Send + Sync + 'static {
-    /// The platform's key of a vault, if it is here.
+    /// The platform's key of a vault, if the home has it.
     fn vault_key(&self, vault: VaultId) -> Option<Zeroizing<[u8; 32]>>;
 }
 
-/// Serves workers.
 #[derive(Clone)]
 pub(crate) struct AgentService {
     services: Services,
     key: ClusterKey,
-    /// Asked for the key of a vault before the log.
+    /// Takes precedence over the log as the source of vault keys.
     pub(super) keys_here: Option<Arc<dyn KeysHere>>,
     watches: watch::Watches,
     stopping: CancellationToken,
@@ -90,7 +88,7 @@ fn worker_of<T>(request: Request<T>) -> Result<(WorkerId, T), Status> {
 }
 
 impl AgentService {
-    /// Serves from a node. `key` opens the keys of vaults; calls that wait end when `stopping` does.
+    /// `key` unwraps vault keys. Waiting calls end when `stopping` is cancelled.
     pub(crate) fn new(services: Services, key: ClusterKey, stopping: CancellationToken) -> Self {
         Self {
             services,
@@ -101,17 +99,17 @@ impl AgentService {
         }
     }
 
-    /// Notes that a worker is there, and what it knows. `clock_ms`: its wall clock minus ours, if it said.
+    /// Records that a worker is alive, and its capabilities. `clock_ms` is its wall clock minus ours, if reported.
     fn hear(&self, worker: WorkerId, life: [u8; 16], clock_ms: Option<i64>, skills: Skills) {
         let now = self.services.clock.monotonic_ms();
         let mut presence = self.services.known();
         let clock_ms = clock_ms.or_else(|| presence.heard(worker).map(|heard| heard.clock_ms));
         presence.hear(worker, life, clock_ms.unwrap_or(0), now);
-        // At once, since the leader takes the slots of a worker that was heard and lacks something.
+        // Do this under the same lock, because the leader revokes the slots of a live worker that lacks a capability.
         presence.note_skills(worker, life, skills);
     }
 
-    /// Refuses all lives of a worker but the one that registered last.
+    /// Rejects all incarnations of a worker except the one that registered last.
     fn check_life(&self, worker: WorkerId, life: [u8; 16]) -> Answer<()> {
         self.services.handle.read(|state| {
             let row = state.workers().get(&worker).filter(|row| !row.removed);
@@ -127,7 +125,7 @@ impl AgentService {
     }
 }
 
-/// Calls that are answered by the function of the same name, to which the worker is known.
+/// Dispatches each call to the method of the same name, with the authenticated worker.
 macro_rules! calls {
     ($($name:ident($request:ident) -> $answer:ty;)*) => {
         #[tonic::async_trait]
@@ -143,7 +141,7 @@ macro_rules! calls {
             })*
 
             async fn beat(&self, request: Request<v1::BeatRequest>) -> Result<Response<v1::BeatResponse>, Status> {
-                // The certificate that the worker shows now, here or to the coordinator that hands its call on.
+                // The expiry of the certificate that the worker presented, here or to the forwarding coordinator.
                 let ends = request.extensions().get::<CertificateEnd>().map(|shown| shown.0);
                 let (worker, message) = worker_of(request)?;
                 self.services.known().note_certificate(worker, ends);

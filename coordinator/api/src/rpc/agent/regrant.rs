@@ -1,7 +1,7 @@
-//! Handles a slot database that was made again while its owner lived, because it was damaged, outdated or gone.
+//! Handles a slot database that its running owner recreated, because it was damaged, outdated or missing.
 //!
-//! ◆ Later commits rely on its old answers. So the log grants the slots to the same worker again, and refuses commits that rely on the former grants. The slots'
-//! data are no longer continuous.
+//! ◆ Later commits rely on the database's old answers. So the log grants the slots to the same worker again, and rejects commits that rely on
+//! the former grants. The slots' data is no longer continuous.
 
 use tresor_proto::v1;
 use tresor_vocabulary::ids::WorkerId;
@@ -13,11 +13,11 @@ use crate::state::command::Command;
 use crate::state::entry::Actor;
 use crate::state::reply::Refusal;
 
-/// How often it is planned: the leader may grant something in between, and does so every two seconds at most.
+/// Attempts at the grant. The leader may make another grant in between, at most every two seconds.
 const TRIES: usize = 5;
 
 impl AgentService {
-    /// Grants all slots to a worker again that it had by the map it names, in the life that asks.
+    /// Grants again all slots that this incarnation of the worker owned in the given map version.
     pub(super) async fn renew_slots(
         &self,
         worker: WorkerId,

@@ -1,7 +1,7 @@
-//! Takes the end of an attempt, and what the worker found meanwhile.
+//! Handles the end of an attempt, and the results that a worker reports during it.
 //!
-//! A worker repeats a report until it hears an answer. The report's key follows from the worker, the lease and the whole report, so the log
-//! answers a repetition in the same way. If the worker looked again after a refusal and reports something else, the log decides again.
+//! A worker retries a report until it gets a response. The idempotency key is derived from the worker, the lease and the whole report, so a
+//! retry gets the same response. If the worker revises its report after a rejection, the log decides again.
 
 use prost::Message;
 use tresor_proto::{attempt_log, v1};
@@ -21,24 +21,24 @@ use crate::state::work::{StoreJob, SweepJob};
 /// Points that one entry of the log adopts.
 const ADOPT_AN_ENTRY: usize = 500;
 
-/// What a job finds in the manifests of a vault.
+/// What a job may report from a vault's manifests.
 #[derive(Debug, Clone, Copy)]
 enum Finds {
-    /// Points that the log may not know, and which of the log's the vault has no more.
+    /// Points that the log may not know, and any of the log's points that the vault has lost.
     All,
-    /// Points that the log may not know, and which of those the vault has no more.
+    /// Points that the log may not know, and which of those the vault has lost.
     Points,
-    /// When points were made.
+    /// The creation times of points.
     Dates,
-    /// Nothing: it has deleted manifests.
+    /// Only the manifests that the job deleted.
     Nothing,
-    /// Nothing that counts: it has deleted them in a store that is not the main one any more. That store's next copy job says so again.
+    /// Deletions in a former main store, which are ignored. That store's next copy job reports them again.
     Formerly,
-    /// What one of several stores has: points that the log may not know, which are in the main store now. It has deleted manifests there.
+    /// For one of several stores: points that the log may not know, which are in the main store now, and the manifests deleted from this store.
     Store(u16),
 }
 
-/// The key of a report: the same for the same worker, lease and content.
+/// A report's idempotency key, derived from the worker, lease and content.
 fn report_key(what: &str, worker: WorkerId, (job, epoch): (JobId, Epoch), content: &[u8]) -> IdempotencyKey {
     let mut hasher = blake3::Hasher::new_derive_key("tresor control v1 report of an attempt");
     hasher.update(&(what.len() as u64).to_le_bytes());
@@ -85,7 +85,7 @@ impl AgentService {
             if kinds.clone().any(|kind| kind == failure::Kind::Full) {
                 self.note_full(lease.0);
             }
-            // One machine that cannot be backed up ends no attempts at the others.
+            // One VM's failure must not end the retries for the other VMs.
             done.retry_at = self.services.handle.read(|state| {
                 let now = self.services.now(state);
                 kinds
@@ -98,8 +98,7 @@ impl AgentService {
             completion.outcome = Outcome::Placed { outcome, placed };
         }
         if let Some(report) = report {
-            // Store this before the log says that the job is done, because whoever waits for the job asks right then.
-            // Nobody ever asks about a refused attempt.
+            // Store this before the log marks the job as done, because waiting clients fetch it at once. Reports of rejected attempts are never read.
             self.services.known().note_report(lease.0, lease.1, report);
         }
         let key = report_key("complete", worker, lease, &content);
@@ -121,7 +120,7 @@ impl AgentService {
         Ok(v1::CompleteResponse {})
     }
 
-    /// The vault in which a job works, but for one that sees to one of several stores: it says itself how that one is.
+    /// A job's vault. `None` for a per-store job, which reports that store's condition itself.
     fn vault_of(&self, job: JobId) -> Option<VaultId> {
         self.services.handle.read(|state| {
             let job = state.jobs().get(&job)?;
@@ -129,7 +128,7 @@ impl AgentService {
         })
     }
 
-    /// Notes that the store of a job's vault has refused data, because it is full: a cycle may free space.
+    /// Records that the job's store is full, so that garbage collection may free space.
     fn note_full(&self, job: JobId) {
         if let Some(vault) = self.vault_of(job) {
             let now_ms = self.services.clock.monotonic_ms();
@@ -137,7 +136,7 @@ impl AgentService {
         }
     }
 
-    /// Notes that something did not answer a job, or refused what it needs. If the vault has several stores, the leader finds out whether it was one of them.
+    /// Records that a job got no response, or was refused. If the vault has several stores, the leader finds out whether one of them was the cause.
     fn note_unanswered(&self, job: JobId) {
         if let Some(vault) = self.vault_of(job) {
             let now_ms = self.services.clock.monotonic_ms();
@@ -145,15 +144,15 @@ impl AgentService {
         }
     }
 
-    /// Ends an attempt. While a coordinator is of an older version, the log may not take all that the worker says. The attempt is not to fail because the log
-    /// does not take where damage is. But nobody takes over a vault without its list of packs.
+    /// Completes an attempt. While a coordinator has an older version, the log may reject the damage locations, so this retries without them.
+    /// A takeover never completes without the vault's pack list.
     async fn end(&self, worker: WorkerId, key: IdempotencyKey, completion: Completion) -> Result<(), NodeError> {
         let handle = &self.services.handle;
         let by = Actor::Worker(worker);
         let command = Command::Complete(completion.clone());
         let form = command.form();
         let refusal = match handle.change(by.clone(), Some(key), command).await {
-            // The log refuses everything else that has to be refused, and by then it has the new form.
+            // Fall back only if the log version is too old. Any other rejection comes after the log has the new version.
             Err(NodeError::Refused(refusal)) if handle.read(|state| state.marks().form) < form => refusal,
             done => return done.map(drop),
         };
@@ -179,7 +178,7 @@ impl AgentService {
         if failure.kind == failure::Kind::Full && !of_machine {
             self.note_full(job);
         }
-        // If somebody has deleted a bucket, or taken a permission away, the store says so in the middle of a job.
+        // A deleted bucket or a revoked permission shows up as one of these errors in the middle of a job.
         let may_be_store = matches!(
             failure.kind,
             failure::Kind::Retry | failure::Kind::Missing | failure::Kind::Denied | failure::Kind::Invalid
@@ -190,7 +189,7 @@ impl AgentService {
         if !of_machine && handle.read(|state| own_attempt(state, worker, job, epoch).is_ok()) {
             self.suspect_store(job, &failure).await;
         }
-        // The command would cancel the job, and then neither the item nor a report would show the failure.
+        // A per-command node retries no backup. The command would cancel the retry, and then neither the item nor a report would show the failure.
         let is_backup = handle.read(|state| {
             state
                 .jobs()
@@ -206,7 +205,7 @@ impl AgentService {
             }
         };
         if let Some(report) = request.report {
-            // Do the same as for a good end, because whoever waits for the job asks right after the log has it.
+            // As in `complete`, store this first, because waiting clients fetch it as soon as the log has the failure.
             self.services.known().note_report(job, epoch, report);
         }
         let command = Command::Fail {
@@ -225,14 +224,14 @@ impl AgentService {
         request: v1::ReportLogRequest,
     ) -> Answer<v1::ReportLogResponse> {
         let (job, epoch) = words::lease_id(request.id.as_ref())?;
-        // People must be able to read it later.
+        // Reject a log that could not be decoded later.
         attempt_log::decode(&request.log).map_err(|error| Refused::invalid("log", error.to_string()))?;
         let command = Command::KeepLog {
             job,
             epoch,
             log: request.log.to_vec(),
         };
-        // This needs no key, because a repetition writes the same row again.
+        // No idempotency key is needed, because a retry writes the same row.
         let handle = &self.services.handle;
         handle.change(Actor::Worker(worker), None, command).await?;
         Ok(v1::ReportLogResponse {})
@@ -257,7 +256,7 @@ impl AgentService {
             let has_other_main = state.is_of_former_main(row.spec.vault, attempt.session);
             let finds = match row.spec.work {
                 Work::Claim if vault.is_some_and(|vault| !vault.is_made_by_claim()) => Finds::All,
-                // ◆ A manifest that the log does not know becomes a point, and the cycle begins anew.
+                // ◆ A manifest that the log does not know becomes a point, and the garbage collection run restarts.
                 Work::Sweep(SweepJob {
                     part: SweepPart::Alone | SweepPart::Names,
                     ..
@@ -277,8 +276,8 @@ impl AgentService {
                 }) => Finds::Store(store),
                 _ => return Err(Refused::invalid("id", "is not the lease of a job that finds points")),
             };
-            // ◆ These points are in the store that was the main one when the job began. The log would take them for whole in the present one, and let people remove the
-            // only store that has them. The next attempt brings them to the present one first.
+            // ◆ These points are in the former main store. The log would assume that the current one has them, and allow removing their only copy.
+            // The next attempt copies them to the current main store first.
             if has_other_main && !points.is_empty() && matches!(finds, Finds::Points | Finds::Store(_)) {
                 return Err(fenced(String::from(
                     "the vault has another main store since the job began",
@@ -295,7 +294,7 @@ impl AgentService {
             }
             Finds::Nothing => {
                 let points = deleted;
-                // This needs no key, because a repetition finds them forgotten.
+                // No idempotency key is needed, because a retry finds the points already dropped.
                 let command = Command::DropGivenUp { vault, points };
                 handle.change(Actor::Worker(worker), None, command).await?;
                 return Ok(v1::AdoptPointsResponse::default());
@@ -330,13 +329,13 @@ impl AgentService {
                 tracing::warn!(%vault, points = points.len(), "the manifests of some points are not in the vault any more, or do not count, so the cluster forgets them");
                 Command::LosePoints { vault, points }
             };
-            // This needs no key, because a repetition finds them forgotten.
+            // No idempotency key is needed, because a retry finds the points already dropped.
             handle.change(Actor::Worker(worker), None, command).await?;
         }
         Ok(v1::AdoptPointsResponse { adopted })
     }
 
-    /// Gives points the dates that their manifests say, where the log's are wrong; no points: all were compared that the catalogue had named.
+    /// Corrects point dates in the log from their manifests. An empty `found` means that all requested points have been compared.
     async fn date(&self, vault: VaultId, found: &[AdoptedPoint]) -> Answer<u64> {
         let handle = &self.services.handle;
         let command = if found.is_empty() {
@@ -350,19 +349,18 @@ impl AgentService {
             tracing::warn!(%vault, points = points.len(), "corrected the dates of points from their manifests");
             Command::DatePoints { points }
         };
-        // This needs no key, because a repetition finds the dates already corrected.
+        // No idempotency key is needed, because a retry finds the dates already corrected.
         match handle.change(Actor::Cluster, None, command).await?.reply {
             Reply::Changed(count) => Ok(count),
             _ => Ok(0),
         }
     }
 
-    /// Holds what the vault's newest catalogue says is held and the log does not know of: it was held after what the log begins from was written down. Each
-    /// in an entry of its own, in the audit trail. One that was released by then is held again, and a person can release it again: the other way round
-    /// something would be lost.
+    /// Restores legal holds that the newest catalogue has but the log lacks, because they postdate the log's initial state. Each gets its own
+    /// audited entry. A hold that was since released is restored, too: a user can release it again, whereas a missing hold could lose data.
     async fn hold(&self, vault: VaultId, held: Vec<(PointId, String)>) -> Answer<()> {
         let handle = &self.services.handle;
-        // Use this coordinator's name, so that the audit trail has the entry. It does not list what the cluster does by itself.
+        // Act as this coordinator, because the audit trail omits the cluster's automatic actions.
         let by = Actor::Member(handle.me());
         let unknown = |(point, _): &(PointId, String)| {
             handle.read(|state| {

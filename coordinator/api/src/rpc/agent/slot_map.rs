@@ -1,4 +1,4 @@
-//! Makes the message with the slot map.
+//! Builds the slot map message.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use tresor_vocabulary::ids::WorkerId;
 use crate::state::State;
 use crate::state::rows::Slot;
 
-/// The map, and the sessions that are open: both of one moment of the log. Neighbours that were granted together are one run.
+/// The slot map and the open sessions, from the same log index. Adjacent slots that were granted together form one run.
 pub(super) fn message(state: &State) -> v1::SlotMap {
     let mut owners: Vec<v1::SlotOwner> = Vec::new();
     let mut numbers: BTreeMap<(WorkerId, [u8; 16]), u32> = BTreeMap::new();

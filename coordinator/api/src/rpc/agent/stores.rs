@@ -1,4 +1,4 @@
-//! What workers hear of vaults with several stores, and what they say of them.
+//! Replication messages to and from workers, for multi-store vaults.
 
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
@@ -15,7 +15,7 @@ use crate::state::command::{Command, Copied, PackName, PackRun, PartPut, Placed,
 use crate::state::entry::Actor;
 use crate::state::stores::{Standing, Store, Stores};
 
-/// Rows of one answer: it ends after the row that reaches this size. The longest row has some 2 MB.
+/// A backlog response ends after the row that reaches this size. The largest row has about 2 MB.
 const OWED_BYTES: usize = 1 << 20;
 
 fn pack_name(pack: PackName) -> v1::PackName {
@@ -55,7 +55,7 @@ fn store_message(number: u16, store: &Store) -> v1::VaultStore {
         has_parent: false,
         damage: store.damage.to_bytes().into(),
         since: store.stands_since(),
-        // Who gives a lease knows them.
+        // The code that grants the lease fills in the relays.
         relays: Vec::new(),
         needed: false,
     }
@@ -65,9 +65,9 @@ fn several(state: &State, vault: VaultId) -> Option<&Stores> {
     state.stores().get(&vault).filter(|row| !row.is_alone())
 }
 
-/// All stores of a vault that has several, or had, as whoever works there hears of them. `parents`: the points from which a backup inherits; none: it is no backup.
+/// The stores of a vault that has or had several, for a lease. `parents` are a backup's parent points; `None` for other jobs.
 ///
-/// ◆ Indexes may name packs that only a store had which is out. So whoever writes also asks the last one that is left what it has.
+/// ◆ Indexes may name packs that only a removed store had. So a writer also checks what the last remaining store has.
 pub(super) fn of_lease(state: &State, vault: VaultId, parents: Option<&[PointId]>) -> Vec<v1::VaultStore> {
     let Some(row) = state.stores().get(&vault) else {
         return Vec::new();
@@ -84,14 +84,14 @@ pub(super) fn of_lease(state: &State, vault: VaultId, parents: Option<&[PointId]
     row.stores.iter().map(message).collect()
 }
 
-/// All stores of a vault that has several, as its catalogue names them.
+/// The stores of a multi-store vault, for its catalogue.
 pub(super) fn of_catalogue(state: &State, vault: VaultId) -> Vec<v1::VaultStore> {
     let stores = several(state, vault).into_iter().flat_map(|row| &row.stores);
     let staying = stores.filter(|(_, store)| store.stays());
     staying.map(|(number, store)| store_message(*number, store)).collect()
 }
 
-/// The other stores that the catalogue of a vault names which was taken over.
+/// The other stores that the catalogue names, for a vault that was taken over.
 pub(super) fn inherited(stores: Vec<v1::VaultStore>) -> Vec<StoreSpec> {
     let read = |store: v1::VaultStore| StoreSpec {
         url: store.url,
@@ -102,7 +102,7 @@ pub(super) fn inherited(stores: Vec<v1::VaultStore>) -> Vec<StoreSpec> {
     stores.into_iter().map(read).collect()
 }
 
-/// Where a worker says that the objects of its session are.
+/// Parses a worker's report of which stores have its session's objects.
 pub(super) fn placed(placed: &v1::Placed) -> Answer<Placed> {
     let part = |part: &v1::PartPut| PartPut {
         part: part.part,
@@ -117,7 +117,7 @@ pub(super) fn placed(placed: &v1::Placed) -> Answer<Placed> {
         })
     };
     Ok(Placed {
-        // A number that no store can have is nobody's.
+        // Ignore numbers that are out of range for a store.
         whole_in: placed
             .whole_in
             .iter()
@@ -128,7 +128,7 @@ pub(super) fn placed(placed: &v1::Placed) -> Answer<Placed> {
     })
 }
 
-/// How far a copy job says that it is.
+/// Parses a copy job's progress.
 pub(super) fn copied(copied: &v1::Copied) -> Answer<Copied> {
     Ok(Copied {
         done: copied.done,
@@ -157,7 +157,7 @@ fn owed_row(state: &State, index: u64, row: &Owed) -> v1::OwedRow {
         index,
         cluster: row.cluster,
         session: row.session.0,
-        // Nobody puts the manifest of a point that was given up since.
+        // Skip points that were given up since, so that their manifests are not copied.
         points: row
             .points
             .iter()
@@ -173,7 +173,7 @@ fn owed_row(state: &State, index: u64, row: &Owed) -> v1::OwedRow {
 }
 
 impl AgentService {
-    /// The next rows that the store of a copy job lacks; none: that is all for now.
+    /// The next backlog rows for a copy job's store. An empty response means that there are no more for now.
     pub(super) async fn owed(&self, worker: WorkerId, request: v1::OwedRequest) -> Answer<Pieces<v1::OwedRows>> {
         let (job, epoch) = words::lease_id(request.id.as_ref())?;
         let handle = &self.services.handle;
@@ -207,13 +207,13 @@ impl AgentService {
         let copied = copied(&said)?;
         self.leave_out(worker, (job, epoch), &copied).await?;
         let command = Command::NoteCopied { job, epoch, copied };
-        // This needs no key, because a repetition says nothing new.
+        // No idempotency key is needed, because a retry changes nothing.
         let handle = &self.services.handle;
         handle.change(Actor::Worker(worker), None, command).await?;
         Ok(v1::ReportCopiedResponse {})
     }
 
-    /// ◆ Notes which points a copy job left out of its store, before the log hears how far the store is.
+    /// ◆ Records the points that a copy job skipped, before the log records the store's progress.
     pub(super) async fn leave_out(
         &self,
         worker: WorkerId,
@@ -225,7 +225,7 @@ impl AgentService {
         }
         let handle = &self.services.handle;
         handle.barrier().await?;
-        // If the lease is over, the log refuses the report itself, or has it already.
+        // If the lease has ended, the log rejects the report itself, or has it already.
         let Some(command) = handle.read(|state| state.leaving_out((job, epoch), copied)) else {
             return Ok(());
         };

@@ -1,8 +1,7 @@
-//! Tells a worker's process what it needs besides its jobs: the slot map and limits whenever they change, and the vaults for its slots.
+//! Streams the slot map and limits to a worker whenever they change, and gives it the vaults for its slots.
 //!
-//! Every coordinator does this from its own state, so that the leader of a thousand workers does not have to. A watch
-//! runs only when the caller reads, and holds nothing while it waits. The pings of the connection show each side if the
-//! other one has vanished.
+//! Every coordinator serves watches from its own state, to offload the leader of a thousand workers. A watch runs only when the caller reads,
+//! and holds nothing while it waits. Keepalive pings tell each side if the other has vanished.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -28,24 +27,21 @@ use crate::state::limits::{LimitRates, LimitSubject};
 use crate::state::rows::{Vault, VaultState};
 use crate::state::{NODES_MAX, State};
 
-/// How many watches one coordinator has: one for every possible worker, and one more while its earlier connection still
-/// looks alive. Each needs some kilobytes.
+/// Maximum watches per coordinator: two per worker, because its previous connection may still look alive. Each needs a few kilobytes.
 const WATCHES_MAX: usize = 2 * NODES_MAX as usize;
-/// How long changes are gathered before a look: entries come by hundreds in a second, and all watchers look. Far less than the second in which a new map is
-/// to arrive.
+/// Debounce time: hundreds of log entries may arrive per second, and each wakes all watchers. A new map must still arrive within a second.
 const GATHER: Duration = Duration::from_millis(200);
-/// How often a watch looks even without a new entry. No entry says whether there is a leader, and the hours of limits begin and end by themselves.
+/// The poll interval without new log entries. Leader loss and the time windows of limits produce no entry.
 const TICK: Duration = Duration::from_secs(1);
-/// Bytes of known damage of all vaults in one answer: half of what a worker takes as a message.
+/// Maximum bytes of known damage in one response, over all vaults: half of a worker's message limit.
 const INDEX_DAMAGE_BYTES: usize = 4 << 20;
-/// How long a coordinator that knows of no leader is believed: two elections. It may be cut off, and others grant what it does not hear of.
+/// How long a coordinator without a leader keeps serving watches: two elections. It may be partitioned, and miss new grants.
 const LEADERLESS: Duration = Duration::from_secs(10);
 
-/// What all watches of a coordinator share.
 #[derive(Debug, Clone)]
 pub(super) struct Watches {
     permits: Arc<Semaphore>,
-    /// The map that was told last. An older reading of the same map is as good: it says of fewer sessions that they are over.
+    /// The last map sent. An older snapshot of the same version is safe to reuse, because it only reports fewer sessions as ended.
     told: Arc<Mutex<Option<Arc<v1::SlotMap>>>>,
     limits: Arc<Mutex<InForce>>,
     /// [`LEADERLESS`]; tests wait less.
@@ -64,7 +60,7 @@ impl Default for Watches {
 }
 
 impl Watches {
-    /// The present map; encoded once for all that watch.
+    /// The current map, built once for all watchers.
     fn map(&self, state: &State) -> v1::SlotMap {
         let version = state.marks().slot_map;
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
@@ -76,18 +72,18 @@ impl Watches {
     }
 }
 
-/// What limits say at a moment: worked out once for all that watch.
+/// The limits in effect, computed once for all watchers.
 #[derive(Debug, Default)]
 struct InForce {
     plans: LimitPlans,
-    /// The entry and the second that it is of.
+    /// The log index and the second for which this cache is valid.
     of: Option<(u64, i64)>,
     rates: Arc<Vec<(LimitSubject, LimitRates)>>,
     jobs: u64,
 }
 
 impl Watches {
-    /// What limits say now, with another number for other jobs under them.
+    /// The current rates, and a hash that changes with the jobs that run under them.
     fn in_force(&self, state: &State, now: Time) -> (Arc<Vec<(LimitSubject, LimitRates)>>, u64) {
         let mut in_force = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
         let of = (state.marks().applied, now.0.div_euclid(1000));
@@ -101,14 +97,14 @@ impl Watches {
         (Arc::clone(&in_force.rates), in_force.jobs)
     }
 
-    /// Whether a job has a limit of its own now; only the worker that has the job is told of it.
+    /// Whether a job has its own limit now. Only the worker that runs the job receives that limit.
     pub(super) fn is_limited(&self, state: &State, job: JobId, now: Time) -> bool {
         let (rates, _) = self.in_force(state, now);
         let mut rates = rates.iter();
         rates.any(|(subject, rates)| *subject == LimitSubject::Job(job) && *rates != LimitRates::default())
     }
 
-    /// What limits say now, as far as they bind a worker.
+    /// The current limits that apply to a worker.
     fn limits(&self, state: &State, worker: WorkerId, now: Time) -> v1::Limits {
         let (rates, jobs) = self.in_force(state, now);
         let row = state.workers().get(&worker);
@@ -132,7 +128,7 @@ impl Watches {
         }
     }
 
-    /// What the limit of a job says now, if it has one.
+    /// A job's current limit, if it has one.
     pub(super) fn limit_of(&self, state: &State, job: JobId, now: Time) -> Option<v1::Limit> {
         let subject = LimitSubject::Job(job);
         state.limits().get(&subject)?;
@@ -154,7 +150,7 @@ fn limit_message(subject: &LimitSubject, rates: LimitRates) -> v1::Limit {
     }
 }
 
-/// Another number for other jobs under limits that workers share.
+/// A hash of the running job counts under the limits that workers share.
 fn jobs_number(state: &State, limits: &[(LimitSubject, LimitRates)]) -> u64 {
     let mut hasher = blake3::Hasher::new();
     for (subject, _) in limits {
@@ -173,7 +169,7 @@ fn jobs_number(state: &State, limits: &[(LimitSubject, LimitRates)]) -> u64 {
 
 #[derive(PartialEq)]
 struct Told {
-    /// Its version.
+    /// The slot map's version.
     map: u64,
     vaults: u64,
     removals: u64,
@@ -192,7 +188,7 @@ struct Watching {
 }
 
 impl AgentService {
-    /// Watches for the last life of a worker.
+    /// Starts a watch for the worker's latest incarnation.
     pub(super) async fn watch(&self, worker: WorkerId, request: v1::WatchRequest) -> Answer<Pieces<v1::WatchUpdate>> {
         let life = words::life(&request.life)?;
         let permits = Arc::clone(&self.watches.permits);
@@ -217,8 +213,7 @@ impl AgentService {
         Ok(stream::unfold(Some(watching), step).boxed())
     }
 
-    /// The claimed vaults with their keys, for workers with index slots. The audit trail notes this once for each life
-    /// of a process, because it asks again with every change and gets the same keys.
+    /// The claimed vaults and their keys, for workers with index slots. Audited once per incarnation, as each change refetches the same keys.
     pub(super) async fn index_vaults(
         &self,
         worker: WorkerId,
@@ -240,7 +235,7 @@ impl AgentService {
             .change(Actor::Worker(worker), Some(note_key(worker, life)), note)
             .await?;
         let (mut rows, beyond): (Vec<_>, Vec<_>) = handle.read(|state| {
-            // A worker without slots keeps nothing of any vault. A worker that does not reach a store has no use for its key.
+            // A worker without slots needs no vault. A worker that reaches none of a vault's stores does not need its key.
             let has_slots = state.slots().values().any(|slot| slot.worker == worker);
             let reaches = |url: &str| {
                 let row = state.workers().get(&worker);
@@ -254,7 +249,7 @@ impl AgentService {
                 _ => None,
             };
             let ready = state.vaults().iter().filter_map(ready);
-            // After a recovery from the node of a home, a vault may have no key here.
+            // After recovery from a standalone node, the log may lack a vault's key.
             ready.partition(|(id, key, ..)| state.urls_of(*id).any(reaches) && !key.is_empty())
         });
         // If many vaults are damaged, each gets a shorter list.
@@ -277,7 +272,7 @@ impl AgentService {
     }
 }
 
-/// What the index is told of a vault, without its key and its damage.
+/// A vault's details for the index, without its key and damage.
 fn index_vault(state: &State, id: VaultId, row: &Vault, claim: VaultClaim) -> v1::LeaseVault {
     let lists = lists(state, id);
     v1::LeaseVault {
@@ -300,7 +295,7 @@ fn index_vault(state: &State, id: VaultId, row: &Vault, claim: VaultClaim) -> v1
     }
 }
 
-/// Workers that were taken out of the cluster and still have certificates, or may.
+/// Removed workers, whose certificates may still be valid.
 fn removed(state: &State) -> v1::RemovedWorkers {
     let removed = state.workers().iter().filter(|(_, row)| row.removed);
     v1::RemovedWorkers {
@@ -308,7 +303,7 @@ fn removed(state: &State) -> v1::RemovedWorkers {
     }
 }
 
-/// The key under which it is noted that a process got the keys: the same for the same life.
+/// The idempotency key of the audit entry for index keys, which is constant per incarnation.
 fn note_key(worker: WorkerId, life: [u8; 16]) -> IdempotencyKey {
     let mut hasher = blake3::Hasher::new_derive_key("tresor control v1 keys given for the index");
     hasher.update(&worker.0.to_le_bytes());
@@ -325,7 +320,7 @@ async fn step(watching: Option<Watching>) -> Option<(Result<v1::WatchUpdate, Sta
 }
 
 impl Watching {
-    /// What is new, as soon as there is something.
+    /// Waits for the next update.
     async fn next(&mut self) -> Answer<v1::WatchUpdate> {
         loop {
             if self.told.is_some() {
@@ -341,7 +336,7 @@ impl Watching {
     fn look(&mut self) -> Option<v1::WatchUpdate> {
         let AgentService { services, watches, .. } = &self.service;
         let told = self.told.as_ref();
-        // Look only once, so that the map and the sessions belong to the same moment.
+        // Read the state only once, so that the map and the sessions are consistent.
         let (now, update) = services.handle.read(|state| {
             let now = Told {
                 map: state.marks().slot_map,

@@ -1,4 +1,4 @@
-//! Converts workers' messages into commands for the log. It checks every field, and each refusal names the field and the rule.
+//! Converts workers' messages into log commands. Every field is validated, and each error names the field and the rule.
 
 use std::collections::BTreeMap;
 
@@ -26,31 +26,31 @@ use crate::state::limits::LimitSubject;
 use crate::store::ENTRY_BYTES_MAX;
 use crate::view::fields::{line, path};
 
-/// Longest name, version, stage or label, bytes.
+/// Maximum length of a name, version, stage or label, in bytes.
 const TEXT_BYTES_MAX: usize = 255;
 const LABELS_MAX: usize = 64;
-/// Jobs that a worker may run at a time: more than any machine has cores for.
+/// Maximum concurrent jobs per worker, which is more than any host has cores for.
 const PERMITS_MAX: u32 = 1024;
-/// Prefixes of stores of a worker, and the longest.
+/// Maximum number and length of a worker's store prefixes.
 const STORES_MAX: usize = 64;
 const STORE_BYTES_MAX: usize = 2048;
-/// Longest text of a failure that is kept, characters: the attempt is a row.
+/// Maximum length of a stored failure text, in characters. An attempt must fit in one row.
 const FAILURE_CHARS_MAX: usize = 1000;
-/// Points that one completion calls harmed: what a message carries anyway.
+/// Maximum damaged points in one completion. A message carries no more anyway.
 const HARMED_MAX: usize = 100_000;
-/// Harmed points that a worker tells of a verify: of one that tells so many there may be more.
+/// A worker reports at most this many damaged points per verify. A list of this length may be truncated.
 const HARMED_TOLD_MAX: usize = 10_000;
-/// Harmed points of one entry of the log: more come in others.
+/// Damaged points per log entry. The rest go into further entries.
 pub(super) const HARMED_AN_ENTRY: usize = 5_000;
-/// A verify's end is one entry, with where damage is: of a span each number takes a byte more there at worst than as it travels.
+/// A verify's completion must fit in one entry, with its damage spans. Each number of a span takes at most one byte more than on the wire.
 const _: () = assert!(HARMED_AN_ENTRY * 16 + DAMAGE_BYTES_MAX * 2 < ENTRY_BYTES_MAX / 2);
-/// Sentences that a worker tells of a point.
+/// Maximum notes that a worker reports per point.
 const NOTES_MAX: usize = 16;
-/// Longest name of an item that is adopted, characters: it was written by somebody else, and the log cleans it.
+/// Maximum length of an adopted item's name, in characters. Another writer chose the name, and the log sanitises it.
 const ITEM_NAME_CHARS_MAX: usize = 1000;
-/// Bytes of the reason of a hold: as many as the log takes.
+/// Maximum length of a hold's reason, which is the log's limit.
 const REASON_BYTES_MAX: usize = 255;
-/// Points of one message that are adopted.
+/// Maximum adopted points per message.
 pub(super) const ADOPTED_MAX: usize = 10_000;
 
 pub(super) fn fixed<const N: usize>(field: &'static str, bytes: &[u8]) -> Answer<[u8; N]> {
@@ -67,7 +67,7 @@ pub(super) fn life(bytes: &[u8]) -> Answer<[u8; 16]> {
     Ok(life)
 }
 
-/// The life that used the databases of a worker's slots last, if there was one.
+/// The incarnation that last used the worker's slot databases, if any.
 pub(super) fn kept_life(bytes: &[u8]) -> Answer<Option<[u8; 16]>> {
     match bytes {
         [] => Ok(None),
@@ -80,7 +80,7 @@ pub(super) fn lease_id(id: Option<&v1::LeaseId>) -> Answer<(JobId, Epoch)> {
         .ok_or_else(|| Refused::invalid("id", "must name the lease"))
 }
 
-/// A text of a worker as one line, cut where it is too long.
+/// Strips control characters from a worker's text, and truncates it.
 pub(super) fn cut(text: &str) -> String {
     let mut line = String::new();
     for c in text.chars().filter(|c| !c.is_control()) {
@@ -174,7 +174,7 @@ pub(super) fn damage(bytes: &[u8]) -> Answer<Damage> {
     Damage::from_bytes(bytes).map_err(|error| Refused::invalid("damage", error.to_string()))
 }
 
-/// A point that is about to count.
+/// Parses a point that is about to be committed.
 fn committed(point: &v1::PointMade, counts: Counts) -> Answer<CommittedPoint> {
     Ok(CommittedPoint {
         point: PointId(fixed("point", &point.point)?),
@@ -189,7 +189,7 @@ fn committed(point: &v1::PointMade, counts: Counts) -> Answer<CommittedPoint> {
     })
 }
 
-/// What became of the machines of a job, and points that are to be called harmed after it.
+/// Parses a job's per-VM results. Also returns the points to mark as damaged after the commit.
 fn machines(done: &v1::MachinesMade, counts: Counts) -> Answer<(MachinesDone, Vec<PointId>)> {
     let mut harmed = Vec::new();
     let mut made = Vec::with_capacity(done.made.len());
@@ -223,7 +223,7 @@ fn machines(done: &v1::MachinesMade, counts: Counts) -> Answer<(MachinesDone, Ve
     let done = MachinesDone {
         made,
         failed: failed.collect::<Answer<_>>()?,
-        // Who takes the report decides that.
+        // The report's handler sets this.
         retry_at: None,
         counts,
     };
@@ -256,7 +256,7 @@ fn freed(freed: &v1::Freed) -> Answer<Freed> {
     })
 }
 
-/// The end of a good attempt, and points of its vault that are to be called harmed after it.
+/// Parses a successful attempt's completion. Also returns the points to mark as damaged after the commit.
 pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Vec<PointId>)> {
     let (job, epoch) = lease_id(request.id.as_ref())?;
     let counts = Counts::from(request.counts.unwrap_or_default());
@@ -273,7 +273,7 @@ pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Ve
         }
         Some(OutcomeMessage::Findings(findings)) => {
             let mut harmed = points("harmed", &findings.harmed)?;
-            // The rest is reported right afterwards, and marks the point again.
+            // Points beyond one entry are reported right afterwards, which marks them again.
             let is_all = harmed.len() < HARMED_TOLD_MAX;
             harmed_after = harmed.split_off(harmed.len().min(HARMED_AN_ENTRY));
             Outcome::Examined(Examination {
@@ -334,7 +334,7 @@ pub(super) fn completion(request: v1::CompleteRequest) -> Answer<(Completion, Ve
 }
 
 pub(super) fn failure(request: &v1::FailRequest) -> Failure {
-    // Shorten and clean texts for people. They are never a reason to lose the report.
+    // Truncate and sanitise the texts, because a bad text must never lose the report.
     let clean = |text: &str| -> String {
         let plain = text.chars().map(|c| if c.is_control() { ' ' } else { c });
         plain.take(FAILURE_CHARS_MAX).collect()
@@ -346,7 +346,7 @@ pub(super) fn failure(request: &v1::FailRequest) -> Failure {
     }
 }
 
-/// Which of the points found in a vault are held, as its catalogue says, and why.
+/// The adopted points that the catalogue lists as held, with their reasons.
 pub(super) fn held(points: &[v1::AdoptedPoint]) -> Answer<Vec<(PointId, String)>> {
     let held = points.iter().filter(|point| !point.held.is_empty());
     let read = |point: &v1::AdoptedPoint| {
@@ -392,7 +392,7 @@ pub(super) fn adopted(points: Vec<v1::AdoptedPoint>) -> Answer<Vec<AdoptedPoint>
     points.into_iter().map(read).collect()
 }
 
-/// What a worker says of the limits that it shares; limits that are not there any more are nobody's.
+/// Parses a worker's shares of shared limits. Limits that no longer exist are ignored.
 pub(super) fn shares(state: &State, said: &[v1::Share]) -> BTreeMap<LimitSubject, Said> {
     let said: BTreeMap<&str, &v1::Share> = said.iter().map(|share| (share.of.as_str(), share)).collect();
     let known = state.limits().iter().filter_map(|(subject, _)| {
@@ -406,12 +406,12 @@ pub(super) fn shares(state: &State, said: &[v1::Share]) -> BTreeMap<LimitSubject
     known.collect()
 }
 
-/// What a worker says that it knows.
+/// The capabilities that a worker reports.
 pub(super) fn skills(lists: bool, copies: bool) -> Skills {
     Skills { lists, stores: copies }
 }
 
-/// The room of vaults, as a worker says it by their stores. What it says of others is nobody's.
+/// Maps the free space that a worker reports per store to vaults. Other stores are ignored.
 pub(super) fn rooms(state: &State, said: &[v1::StoreRoom]) -> Vec<(VaultId, Room)> {
     let said: BTreeMap<&str, Room> = said
         .iter()
@@ -429,11 +429,11 @@ pub(super) fn rooms(state: &State, said: &[v1::StoreRoom]) -> Vec<(VaultId, Room
         .collect()
 }
 
-/// Disks that a worker calls unfinished. A disk with an odd field is left out, and the beat is not refused, because it also renews leases.
+/// Parses a worker's unfinished disks. An invalid entry is skipped instead of failing the heartbeat, which also renews leases.
 pub(super) fn unfinished(said: &[v1::UnfinishedDisk]) -> Vec<UnfinishedDisk> {
     let read = |said: &v1::UnfinishedDisk| {
         Some(UnfinishedDisk {
-            // A shorter path or name would be that of another disk.
+            // Do not truncate these: a shorter path or name would identify another disk.
             path: path("unfinished.path", &said.path).ok()?,
             format: line("unfinished.format", said.format.clone(), TEXT_BYTES_MAX).ok()?,
             disk: line("unfinished.disk", said.disk.clone(), TEXT_BYTES_MAX).ok()?,

@@ -21,14 +21,13 @@ use crate::state::reply::Reply;
 use crate::state::rows::{Vault, Worker};
 use crate::view::convert;
 
-/// How long a call waits for work at most: less than what stands between the two may take a silent connection for dead.
+/// Maximum duration of a long poll for work. It is below the idle timeouts that proxies and firewalls may have.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long a waiting call rests between two looks: nearly every entry of the log wakes it, and a thousand workers wait; a look costs some microseconds.
+/// Minimum interval between a waiting call's checks. Nearly every log entry wakes a thousand such calls, and a check costs microseconds.
 const REST: Duration = Duration::from_millis(100);
-/// How long it rests first, and then twice as long each time: work that comes right after the call, as that of a command which is a node for a moment, is
-/// not to wait.
+/// The initial interval, which doubles with each check. Work that arrives right after the call, as on a per-command node, should not wait.
 const REST_FIRST: Duration = Duration::from_millis(2);
-/// How long a waiting call goes without a look: time alone makes jobs due and opens windows.
+/// Maximum interval between checks, because jobs become due and windows open without any log entry.
 const TICK: Duration = Duration::from_secs(2);
 
 impl AgentService {
@@ -54,7 +53,7 @@ impl AgentService {
             .await?;
         self.hear(worker, life, None, skills);
         if serves {
-            // This life still needs a grant of its slots. The worker may ask for work before the leader looks for such slots again.
+            // This incarnation still needs a grant of its slots. The worker may poll for work before the leader next checks for ownerless slots.
             self.services
                 .known()
                 .note_owners(true, self.services.clock.monotonic_ms());
@@ -72,7 +71,7 @@ impl AgentService {
         })
     }
 
-    /// A lease for a worker, as soon as there is work for it, or disks to look at; nothing when `wait` is over.
+    /// Long poll for a lease or a host probe. The response is empty after `wait_ms`.
     pub(super) async fn next_lease(
         &self,
         worker: WorkerId,
@@ -90,7 +89,7 @@ impl AgentService {
             self.check_life(worker, life)?;
             self.hear(worker, life, None, words::skills(request.lists, request.copies));
             let (looks, keys) = (self.services.looks.news(), self.services.lent.news());
-            // This goes first, because a person waits, and the worker asks for work again at once.
+            // Probes go first, because a user is waiting, and the worker polls again at once.
             let can = Can {
                 look: request.looks,
                 plan: request.plans,
@@ -133,7 +132,7 @@ impl AgentService {
         }
     }
 
-    /// Gives the worker a job, if there is one for it now. Work that needs no permit goes first: somebody waits for it.
+    /// Leases a job to the worker, if one is available. Jobs that need no permit go first, because a user is waiting.
     async fn lease(&self, worker: WorkerId, life: [u8; 16], has_permit: bool) -> Answer<Option<v1::Lease>> {
         let services = &self.services;
         let turn = services.turn.lock().await;
@@ -145,7 +144,7 @@ impl AgentService {
             let other = || placement::choose(state, &presence, plans, worker, now, now_ms).filter(|_| has_permit);
             apart.or_else(other)
         });
-        // Check the key before making the lease. A command that lends the key may end at any moment, and then the job goes on waiting.
+        // Check the key before granting the lease. A command that lends the key may exit at any moment, and the job then stays queued.
         let Some((job, key)) = chosen.and_then(|job| Some((job, self.key_for(job)?))) else {
             return Ok(None);
         };
@@ -195,7 +194,7 @@ impl AgentService {
                 let vault = row.spec.vault;
                 let has_key = state.vaults().get(&vault).is_some_and(Vault::has_key);
                 work.of_home = presence.is_of_home();
-                // If nobody lends it any more, it is empty, and the worker makes nothing. No passphrase would open such a vault.
+                // If the key is no longer lent, this is empty, and the worker creates no vault. No passphrase would open such a vault.
                 work.passphrase = (!has_key).then(|| self.services.lent.passphrase(vault).unwrap_or_default());
             }
             if let (Some(v1::lease::Work::Files(work)), Some(row)) = (&mut message.work, state.jobs().get(&job))
@@ -236,7 +235,7 @@ impl AgentService {
         Ok(Some(message))
     }
 
-    /// The key of a job's vault; none where the log has none and nobody lends it any more.
+    /// The key of a job's vault. `None` if the log has no key and no command lends one.
     fn key_for(&self, job: JobId) -> Option<Answer<bytes::Bytes>> {
         let (vault, wrapped, work) = self.services.handle.read(|state| {
             let spec = &state.jobs().get(&job)?.spec;
@@ -255,7 +254,7 @@ impl AgentService {
         }
     }
 
-    /// What a job is about that another worker has the lease of: a backup, or a job that sees to a store.
+    /// Describes a backup or store job that another worker has leased, for a worker that helps with it.
     pub(super) async fn lease_of(&self, worker: WorkerId, request: v1::LeaseOfRequest) -> Answer<v1::LeaseOfResponse> {
         let life = words::life(&request.life)?;
         let (job_id, epoch) = words::lease_id(request.lease.as_ref())?;
@@ -291,7 +290,7 @@ impl AgentService {
                     "worker {worker} runs an older version, which does not know all that this cluster does"
                 )));
             }
-            // No list of jobs contains the ranges that it reads for others. But whoever drains a worker waits until it has none.
+            // No job list shows the ranges that a worker reads for others. But a drain waits until the worker has none.
             if row.is_some_and(|row| row.drained) {
                 return Err(denied(format!("worker {worker} drains, and begins nothing new")));
             }
@@ -318,7 +317,7 @@ impl AgentService {
         })
     }
 
-    /// The platform's key of a vault. The copy in the message is dropped with it, and not wiped: the wire's buffers are not ours.
+    /// The platform's key of a vault. The copy in the message is dropped without zeroizing, because the transport owns those buffers.
     pub(super) fn unwrap(&self, vault: VaultId, wrapped: &[u8]) -> Answer<bytes::Bytes> {
         let of_home = self.keys_here.as_ref().and_then(|keys| keys.vault_key(vault));
         if let Some(secret) = of_home.or_else(|| self.services.lent.get(vault)) {
@@ -342,7 +341,7 @@ impl AgentService {
             words::skills(request.lists, request.copies),
         );
         let now = self.services.clock.monotonic_ms();
-        // Keep the order of the node's task: first the state.
+        // Lock the state before the presence table, as the node's task does.
         let (answer, shares, drained, coordinators, (ended, unknown)) = self.services.handle.read(|state| {
             let drained = state.workers().get(&worker).is_some_and(|row| row.drained);
             let mut presence = self.services.known();
@@ -359,7 +358,7 @@ impl AgentService {
             let answer = presence.beat(state, worker, life, &said, now);
             let shares = presence.share(state, worker, life, &words::shares(state, &request.shares), now);
             let over = detached::over(state, &request.apart);
-            // ◆ Also of jobs that have ended: a person may have given one up without its worker, and its machine still runs.
+            // ◆ Include ended jobs: a user may have abandoned one without its worker, and its VM still runs.
             let without_job = [over.0.as_slice(), &over.1].concat();
             presence.note_read(worker, detached::points_of(&request.apart, &without_job));
             (answer, shares, drained, convert::coordinators(state), over)
