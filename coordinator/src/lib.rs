@@ -1,12 +1,10 @@
 //! The replicated control plane. It decides what is backed up, restored, verified, kept and removed, when, and by which
 //! worker. It never touches the data of a disk.
 //!
-//! Everything that decides is pure, and takes the time as a value. The log is applied to [`state`]. [`schedule`] says
-//! what is due and which points stay, and [`lead`] has the leader's own decisions. [`view`] says what people and
-//! programs see. `notify` decides who gets messages, and sends them.
+//! All decisions are pure, and take the time as a value. The log is applied to [`state`]. [`schedule`] computes due backups and
+//! retention, and [`lead`] has the leader's own decisions. [`view`] builds what clients see. `notify` sends notifications.
 //!
-//! The Raft [`node`] makes several coordinators agree on one order of commands. [`rpc`] has the services for people,
-//! workers and other coordinators.
+//! The Raft [`node`] makes coordinators agree on one order of commands. [`rpc`] has the services for users, workers and other coordinators.
 //!
 //! This crate re-exports the inner crates in `coordinator/*/`. Its own code starts, joins and recovers a coordinator (`process`), and
 //! simulates clusters (`simulation`).

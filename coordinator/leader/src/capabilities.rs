@@ -1,5 +1,5 @@
-//! What older programs do not know. The cluster begins with such a thing only when everybody knows it. From then on, workers that do not know it get neither leases
-//! nor slots of the index.
+//! Gates features that older versions lack. The cluster starts using a feature only when all nodes support it.
+//! From then on, workers without it get neither leases nor index slots.
 
 use std::collections::BTreeSet;
 
@@ -8,33 +8,33 @@ use tresor_vocabulary::ids::WorkerId;
 use super::presence::Presence;
 use crate::state::State;
 
-/// What a program knows, or needs to know.
+/// The features that a node supports, or must support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Skills {
-    /// Lists of packs. ◆ An index that knows none answers with packs that are about to be deleted.
+    /// Pack lists. ◆ An index without this feature returns packs that are about to be deleted.
     pub lists: bool,
-    /// Vaults with several stores. ◆ A worker that knows one of them calls a point whole that lacks something in the others.
+    /// Vaults with several stores. ◆ A worker that knows only one store reports a point as complete although other stores lack data.
     pub stores: bool,
 }
 
 impl Skills {
-    /// Of this program.
+    /// The features of this version.
     pub const ALL: Self = Self {
         lists: true,
         stores: true,
     };
-    /// For cycles that free space.
+    /// Required for garbage collection.
     pub const FOR_LISTS: Self = Self {
         lists: true,
         stores: false,
     };
-    /// For vaults with several stores.
+    /// Required for vaults with several stores.
     pub const FOR_STORES: Self = Self {
         lists: false,
         stores: true,
     };
 
-    /// What this cluster does already.
+    /// The features that this cluster already uses.
     pub fn used(state: &State) -> Self {
         Self {
             lists: state.knows_lists(),
@@ -42,15 +42,14 @@ impl Skills {
         }
     }
 
-    /// Whether it has all of these.
     pub fn covers(self, needed: Self) -> bool {
         (self.lists || !needed.lists) && (self.stores || !needed.stores)
     }
 }
 
-/// Coordinators and workers that lack a skill, or have not said yet that they have it, by name.
+/// Names of the coordinators and workers that lack a needed feature, or have not reported it yet.
 ///
-/// A worker that is silent and has neither slots of the index nor leases is not among them: it gets nothing when it returns.
+/// An offline worker without index slots or leases is left out: it gets nothing when it returns.
 pub fn unready(state: &State, presence: &Presence, needed: Skills, now_ms: u64) -> Vec<String> {
     let coordinators = presence.behind(needed).map(|id| match state.members().get(&id) {
         Some(member) => member.name.clone(),

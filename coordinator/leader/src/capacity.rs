@@ -1,67 +1,62 @@
-//! How full the stores of vaults are, as far as workers tell. The leader alone has it, in memory: the next beats tell it again.
+//! Free space in the stores of vaults, as workers report it. Only the leader keeps it, in memory, and heartbeats refill it.
 //!
-//! Only stores that are folders say how much room they have. Others refuse data when they are full, and the failure of the job says so.
+//! Only directory stores report free space. Other stores refuse writes when full, and the job's failure shows that.
 
 use std::collections::BTreeMap;
 
 use tresor_vocabulary::ids::VaultId;
 
-/// A store with less room than this is nearly full, percent. A day passes before anything is deleted there, and backups go on meanwhile.
+/// Below this percentage of free space, a store is nearly full. Deletion takes a day, and backups go on meanwhile.
 const SHORT_PERCENT: u64 = 10;
-/// A store with less room than this is full, percent: there may be no room for the papers and the moves of a cycle.
+/// Below this percentage, a store is full: garbage collection may have no space for its step results and moved data.
 const FULL_PERCENT: u64 = 1;
 
-/// The room of a store, bytes.
+/// The free and total space of a store, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
-    /// What is left.
     pub free: u64,
-    /// All of it.
     pub total: u64,
 }
 
 impl Room {
-    /// Whether it is nearly full.
+    /// Whether the store is nearly full.
     pub fn is_short(self) -> bool {
         self.has_less_than(SHORT_PERCENT)
     }
 
     fn has_less_than(self, percent: u64) -> bool {
-        // A store of 0 bytes does not say how large it is.
+        // A total of 0 means that the size is unknown.
         self.total > 0 && u128::from(self.free) * 100 < u128::from(self.total) * u128::from(percent)
     }
 }
 
-/// What is known of all stores.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rooms {
     of: BTreeMap<VaultId, Room>,
-    /// When a store refused data last because it was full, by the leader's monotonic clock.
+    /// When each store last refused a write because it was full, by the leader's monotonic clock.
     refused: BTreeMap<VaultId, u64>,
 }
 
 impl Rooms {
-    /// Notes how much room the store of a vault has.
     pub fn note(&mut self, vault: VaultId, room: Room) {
         self.of.insert(vault, room);
     }
 
-    /// Notes that the store of a vault has refused data, because it is full.
+    /// Records that a vault's store refused a write because it is full.
     pub fn note_refused(&mut self, vault: VaultId, now_ms: u64) {
         self.refused.insert(vault, now_ms);
     }
 
-    /// The room of a vault's store, if somebody has told.
     pub fn of(&self, vault: VaultId) -> Option<Room> {
         self.of.get(&vault).copied()
     }
 
-    /// Whether the store of a vault is nearly full, or has refused data since that moment.
+    /// Whether a vault's store is nearly full, or has refused a write since `since_ms`.
     pub fn is_short(&self, vault: VaultId, since_ms: u64) -> bool {
         self.has_less_than(vault, SHORT_PERCENT, since_ms)
     }
 
-    /// Whether the store of a vault is full, or has refused data since that moment.
+    /// Whether a vault's store is full, or has refused a write since `since_ms`.
     pub fn is_full(&self, vault: VaultId, since_ms: u64) -> bool {
         self.has_less_than(vault, FULL_PERCENT, since_ms)
     }

@@ -1,4 +1,4 @@
-//! Decides which workers' certificates to note, and which may still be renewed. See [`crate::state::certificates`]. Pure.
+//! Decides which worker certificates to record in the log, and which may still be renewed. See [`crate::state::certificates`]. Pure.
 
 use tresor_vocabulary::ids::WorkerId;
 
@@ -8,21 +8,21 @@ use crate::state::command::Command;
 use crate::state::entry::Time;
 use crate::state::{BATCH_MAX, State};
 
-/// The latest end of a certificate that is issued now, in seconds from now: a day more than it lasts, because clocks
-/// differ. A worker renews after twenty days, so its second certificate always ends later.
+/// Latest expiry of a certificate issued now, in seconds from now: its lifetime plus a day for clock skew.
+/// A worker renews after twenty days, so its second certificate always expires later.
 const ENDS_WITHIN: i64 = NODE_LIFETIME.as_secs().cast_signed() + 24 * 60 * 60;
 
-/// Newer certificates than the log knows of, as workers showed them. Each renewal of a worker is noted once. Its first certificate is not: it took the place
-/// of none.
+/// Records certificates that workers presented and that are newer than the log's. Each renewal is recorded once.
+/// A worker's first certificate replaces none, so it is not recorded.
 pub fn used_certificates(state: &State, presence: &Presence, now: Time) -> Option<Command> {
     let is_news = |(worker, ends): &(WorkerId, i64)| {
         let Some(row) = state.workers().get(worker).filter(|row| !row.removed) else {
             return false;
         };
         match state.newest_certificate(*worker) {
-            // This worker joined later than now, so the clock was ahead then. Its first certificate ends later than the following ones.
+            // A join time in the future means that the clock was ahead. The first certificate then expires after its successors.
             None => *ends > row.joined.0 / 1000 + ENDS_WITHIN || row.joined > now,
-            // The same is true for a certificate that was renewed then, because another one replaced it.
+            // The same holds for a certificate renewed while the clock was ahead, so any other expiry is a replacement.
             Some(noted) if is_made_ahead(noted, now.0 / 1000) => *ends != noted,
             Some(noted) => *ends > noted,
         }
@@ -31,9 +31,9 @@ pub fn used_certificates(state: &State, presence: &Presence, now: Time) -> Optio
     (!used.is_empty()).then_some(Command::NoteCertificates { used })
 }
 
-/// Whether a worker may renew a certificate that ends at `ends`. `newest` is the end of the newest one that it used, and all
-/// times are Unix seconds. A valid certificate may always be renewed. One that has expired, or was made while a clock was far
-/// ahead, may be renewed unless the worker has used another one since. Then its owner has an old copy of the worker's disk.
+/// Whether a worker may renew a certificate that expires at `ends`. `newest` is the expiry of the newest one it used, in Unix seconds.
+/// A valid certificate is always renewable. One that has expired, or was issued while a clock was far ahead, is renewable unless the
+/// worker has used another one since. In that case the caller has an old copy of the worker's disk.
 pub fn may_renew(ends: i64, newest: Option<i64>, now: i64) -> bool {
     newest.is_none_or(|newest| match is_made_ahead(ends, now) {
         true => newest == ends,
@@ -41,7 +41,7 @@ pub fn may_renew(ends: i64, newest: Option<i64>, now: i64) -> bool {
     })
 }
 
-/// Whether none that was issued by now ends so late.
+/// Whether the expiry is too late for any certificate issued up to now.
 fn is_made_ahead(ends: i64, now: i64) -> bool {
     ends > now + ENDS_WITHIN
 }

@@ -1,6 +1,6 @@
-//! Decides when stores are looked at: their claims every few seconds, and the names of their objects every day. Pure.
+//! Schedules store checks: claims are read every few seconds, and object names are verified daily. Pure.
 //!
-//! The leader keeps in memory when it asked last. So a check that fails is repeated after an hour, and a new leader asks once too early at most.
+//! The leader keeps the last request times in memory. A failed check repeats after an hour, and a new leader asks early at most once.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +18,19 @@ use crate::state::work::{StoreJob, VerifyJob};
 
 const HOUR: i64 = 3600 * 1000;
 const DAY: i64 = 24 * HOUR;
-/// The time between two checks where each command is a node of its own, milliseconds. Nightly backups differ by minutes.
+/// Interval between checks when each command runs its own node, in milliseconds. It is under a day, as nightly backups vary by minutes.
 const NEARLY_DAY: i64 = 20 * HOUR;
-/// The time between two reads of the claims of a vault's only store, milliseconds. Jobs read them too, so this only finds a lost store sooner.
+/// Interval between claim reads of a vault's only store, in milliseconds. Jobs read claims too, so this only detects a lost store sooner.
 const ONLY_STORE_MS: u64 = 60 * 1000;
-/// Another worker reads the claims of a store after so many heartbeats without its reader.
+/// After this many missed heartbeats, another worker takes over reading a store's claims.
 const BEATS_MISSED: u64 = 3;
 
-/// When the leader asked last.
+/// When the leader last requested each check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checks {
-    /// With the entry of the suspicion that gave cause.
+    /// The request time, and the log index of the suspicion that caused it.
     verifies: BTreeMap<(VaultId, u16), (Time, Option<u64>)>,
-    /// By whom, and when by the monotonic clock.
+    /// The reading worker, and the monotonic request time.
     claims: BTreeMap<(VaultId, u16), (WorkerId, u64)>,
 }
 
@@ -64,7 +64,7 @@ pub fn due_in(state: &State, presence: &mut Presence, vault: VaultId, now: Time)
         let mut open = state.open_jobs().filter_map(|id| state.jobs().get(&id));
         if !open.any(|job| job.spec.vault == vault && job.spec.work == work) {
             due.push(Command::Enqueue(JobSpec {
-                // Backups go first, unless they may build on a loss.
+                // Backups go first, unless they could deduplicate against lost data.
                 priority: if suspicion.is_some() { 1 } else { -1 },
                 ..JobSpec::at_once(vault, work, now)
             }));
@@ -79,9 +79,9 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
     let several = state.stores().get(&vault).filter(|row| !row.is_alone());
     let (looks, added) = match several {
         Some(row) => {
-            // Copy jobs compare the others.
+            // Stores that are offline or out of sync are left to copy jobs.
             let store = row.stores.get(&number).filter(|store| store.is_present())?;
-            // While no other store counts, the log notes a verify as one of the vault.
+            // While no other store is in sync, the log records a verify for the vault instead of the store.
             match row.others(number).next() {
                 Some(_) => (store.looks.clone(), store.added),
                 None => (state.looks(vault), store.added),
@@ -114,7 +114,7 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
     let level = match () {
         () if several.is_none() && read_every > 0 && age(state.read_whole_at(vault)) >= read_every => Level::All,
         () if suspicion.is_none() && !is_daily => return None,
-        // Names miss a pack that vanished with its index segment. Where something is missing, recipes tell all.
+        // Level `names` misses a pack that vanished with its index segment. If data may be missing, `recipes` finds all of it.
         () if has_key && (suspicion.is_some() || looks.iter().any(|look| look.verified.findings > 0)) => Level::Recipes,
         () => Level::Names,
     };
@@ -127,10 +127,10 @@ fn verify(state: &State, presence: &Presence, (vault, number): (VaultId, u16), n
     })
 }
 
-/// The stores whose claims a worker is to read, in the answer to its heartbeat.
+/// The stores whose claims a worker must read, for the response to its heartbeat.
 ///
-/// ◆ With several stores that is each heartbeat, every 10 s: another site may take the vault over in a store to which no backup writes. One worker stays the reader of
-/// a store, so workers that see it differently do not fill the log.
+/// ◆ With several stores, claims are read at each heartbeat (10 s): another site may take over the vault in a store that no backup writes.
+/// Each store keeps one reader, so that workers with different views of it do not flood the log.
 pub fn claim_checks(state: &State, presence: &mut Presence, worker: WorkerId, now_ms: u64) -> Vec<v1::ClaimCheck> {
     let reader = state
         .workers()

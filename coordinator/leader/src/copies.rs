@@ -1,9 +1,9 @@
-//! Decides what vaults with several stores need: which jobs fill, read and empty stores, which store is away, and when roles change. Pure.
+//! Schedules replication: jobs that copy to, verify and empty stores, marking stores offline, and role changes. Pure.
 //!
-//! The log knows what each store lacks. The leader queues one copy job for each store that lacks something, and the job goes on until there is nothing more. A job
-//! that fails is tried again for as long as the store belongs to the vault, so it also finds out that a store answers again.
+//! The log has each store's backlog. The leader queues one copy job per lagging store, and the job runs until the backlog is empty.
+//! A failed job is retried as long as the store belongs to the vault, so it also detects that a store is reachable again.
 //!
-//! No safety rests on a time here.
+//! Safety does not depend on any timeout here.
 
 use tresor_proto::damage::Damage;
 use tresor_vocabulary::failure;
@@ -23,25 +23,23 @@ use crate::state::work::StoreJob;
 const MINUTE: i64 = 60 * 1000;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
-/// A store that has not answered for so long is away, milliseconds. Backups do not try it any more, and another store may become the main one.
+/// A store unreachable for this long is marked offline, in milliseconds. Backups skip it, and another store may become the main one.
 const AWAY: i64 = 15 * MINUTE;
-/// The time between two copy jobs of a store, milliseconds. What comes meanwhile is copied together.
+/// Minimum interval between a store's copy jobs, in milliseconds. New data is batched meanwhile.
 const PAUSE: i64 = 5000;
-/// The time between two attempts to mend what nobody could mend before, milliseconds.
+/// Interval between retries of a failed repair, in milliseconds.
 const MEND: i64 = 10 * MINUTE;
-/// So often it is proven that a point can be restored from a store alone, milliseconds.
+/// Interval between tests that a point is restorable from one store alone, in milliseconds.
 const TEST: i64 = DAY;
 
-/// What vaults with several stores need now. `now_ms` is the monotonic time.
-///
-/// Cost: a look at each of their stores.
+/// The commands due in all vaults with several stores. `now_ms` is the monotonic time. The cost is linear in their stores.
 pub fn due(state: &State, presence: &Presence, now: Time, now_ms: u64) -> Vec<Command> {
     let vaults = state.stores().iter();
     let due = vaults.flat_map(|(id, _)| due_in(state, presence, *id, (now, now_ms)));
     due.take(DUE_MAX).collect()
 }
 
-/// Coordinators and workers that know no vaults with several stores, or have not said so yet, by name. No store is added before all of them do.
+/// Names of the coordinators and workers that have not reported support for several stores. No store is added until all have.
 pub fn unready(state: &State, presence: &Presence, now_ms: u64) -> Vec<String> {
     capabilities::unready(state, presence, Skills::FOR_STORES, now_ms)
 }
@@ -63,7 +61,7 @@ pub fn due_in(state: &State, presence: &Presence, vault: VaultId, (now, now_ms):
         now_ms,
     };
     if presence.lacks_key(state, vault) {
-        // Only what needs no key goes on.
+        // Only jobs that need no key can run.
         let read = row
             .stores
             .iter()
@@ -71,7 +69,7 @@ pub fn due_in(state: &State, presence: &Presence, vault: VaultId, (now, now_ms):
         return read.collect();
     }
     let mut due: Vec<Command> = look.turn().into_iter().collect();
-    // A worker that does one job at a time first finds out whether the main store answers. Filling another one may take hours.
+    // Main store first: a worker with one permit must probe it before copying to another store, which may take hours.
     let is_main = |(number, _): &(&u16, &Store)| **number == row.main;
     let (main, others): (Vec<_>, Vec<_>) = row.stores.iter().partition(is_main);
     for (number, store) in main.into_iter().chain(others) {
@@ -83,19 +81,19 @@ pub fn due_in(state: &State, presence: &Presence, vault: VaultId, (now, now_ms):
     due
 }
 
-/// Whether copies to a store fail, and a person has to do something before they go on.
+/// Whether copies to a store fail in a way that needs an operator.
 pub fn needs_person(store: &Store, presence: &Presence) -> bool {
     let failing = store.failing.as_ref();
     failing.is_some_and(|failing| match failing.newest.failure.kind {
-        // It is tried again soon, but by nobody between the commands of a home.
+        // A retry follows soon, unless the node lives for only one command.
         failure::Kind::Retry => presence.is_of_one_command(),
-        // A command cancels what an earlier one has left, and then goes on with it.
+        // A single-command node cancels an earlier command's jobs, and then resumes their work.
         failure::Kind::Cancelled => !presence.is_of_one_command(),
         _ => true,
     })
 }
 
-/// The newest check of a store that has ended within `MEND` and since the store counts, with its age in milliseconds.
+/// The newest check of a store that ended within `MEND` and after the store's last status change, with its age in milliseconds.
 pub fn last_check(state: &State, vault: VaultId, number: u16, now: Time) -> Option<(&Job, i64)> {
     let since = state.stores().get(&vault)?.stores.get(&number)?.stands_since();
     let work = Work::Store(StoreJob {
@@ -109,8 +107,8 @@ pub fn last_check(state: &State, vault: VaultId, number: u16, now: Time) -> Opti
         .last()
 }
 
-/// Whether copies to a store fail, and it has said nothing since. Why they fail does not matter: backups fail there, too, if somebody has deleted the bucket or taken
-/// the permission away.
+/// Whether copies to a store fail and it has not responded since. The cause does not matter: a deleted bucket or a revoked
+/// permission also fails backups.
 pub fn is_unanswered(state: &State, store: &Store) -> bool {
     let Some(failing) = &store.failing else { return false };
     let kind = failing.newest.failure.kind;
@@ -118,16 +116,16 @@ pub fn is_unanswered(state: &State, store: &Store) -> bool {
         kind,
         failure::Kind::Fenced | failure::Kind::Cancelled | failure::Kind::Full
     ) {
-        // Such a store answers, or nobody has asked it.
+        // The store responded, or was never contacted.
         return false;
     }
-    // Some jobs fail after the store has answered, and are tried again only an hour later.
+    // Some jobs fail after the store has responded, and are retried only an hour later.
     let job = state.jobs().get(&failing.newest.job);
     let failed = job.and_then(|job| job.attempts.iter().rfind(|attempt| attempt.ended.is_some()));
     failed.is_none_or(|failed| store.heard.is_none_or(|heard| heard < failed.started))
 }
 
-/// One vault, as it is now.
+/// The inputs for planning one vault's replication.
 #[derive(Clone, Copy)]
 struct Look<'s> {
     state: &'s State,
@@ -145,7 +143,8 @@ impl Look<'_> {
         counts && !lacks_keys && self.state.lacks_from(self.vault, number).is_none()
     }
 
-    /// A fail-over that waits: backups that run have to end, and their points have to be copied. What only stores have that do not answer comes back with these.
+    /// Completes a pending failover once running backups have ended and their points are copied.
+    /// Data that only unreachable stores have is not awaited, and comes back with those stores.
     fn turn(self) -> Option<Command> {
         let to = &self.row.turning;
         let mut writing = self.state.writing_in(self.vault);
@@ -164,7 +163,7 @@ impl Look<'_> {
         })
     }
 
-    /// Whether no store that answers has the next thing that this one lacks.
+    /// Whether no reachable store has the next entry of this store's backlog.
     fn is_stuck(self, number: u16) -> bool {
         let Some(next) = self.state.lacks_from(self.vault, number) else {
             return false;
@@ -180,7 +179,8 @@ impl Look<'_> {
         others.all(|(other, _)| lacks_it(other))
     }
 
-    /// Nobody waits for a store that says nothing, if there is another one. And backups wait for no fail-over to a store that cannot be filled.
+    /// Marks an unreachable store offline if another one responds. Does the same to a failover target whose copies need an operator,
+    /// so that backups do not wait for it.
     fn absence(self, number: u16, store: &Store) -> Option<Command> {
         let answers = |(_, other): (u16, &Store)| other.is_present() && !self.is_silent(other);
         let is_away = self.is_silent(store) && self.row.others(number).any(answers);
@@ -192,9 +192,7 @@ impl Look<'_> {
         })
     }
 
-    /// Whether a store has not answered copy jobs for a while.
-    ///
-    /// Between the commands of a home nobody asks a store. So there one attempt is enough.
+    /// Whether a store has been unreachable to copy jobs for `AWAY`. On a single-command node nothing retries, so one failure is enough.
     fn is_silent(self, store: &Store) -> bool {
         let is_long = store
             .failing
@@ -203,7 +201,7 @@ impl Look<'_> {
         is_unanswered(self.state, store) && (self.presence.is_of_one_command() || is_long)
     }
 
-    /// A store takes the place of another one: first its role, and then the other one goes.
+    /// The next step in replacing a store: the new store takes the old one's role, and then the old one is removed.
     fn replacement(self, number: u16, store: &Store) -> Option<Command> {
         let old = store.replaces.filter(|_| self.has_all(number))?;
         let replaced = self.row.stores.get(&old)?;
@@ -214,7 +212,7 @@ impl Look<'_> {
                 change: StoreChange::Follows(replaced.follows),
             });
         }
-        // A store whose data are being deleted leaves when they are gone. This entry would end the deletion.
+        // A store that is being emptied leaves when its data is gone. A removal entry now would abort the deletion.
         let check_removal = |is_checked| self.state.check_removal_with(self.vault, old, false, is_checked);
         let is_new = |other| other == number;
         let is_checking = self
@@ -224,7 +222,7 @@ impl Look<'_> {
         if !replaced.stays() || is_checking || check_removal(&is_new).is_err() {
             return None;
         }
-        // ◆ The new store may have lost something since it was filled.
+        // ◆ The new store may have lost data since it was filled, so check it first.
         let work = Work::Store(StoreJob {
             store: number,
             task: StoreTask::Check,
@@ -249,7 +247,7 @@ impl Look<'_> {
         }
     }
 
-    /// The job that brings what a store lacks, or deletes all of it.
+    /// Queues the job that copies a store's backlog, or that empties a store being removed.
     fn filling(self, number: u16, store: &Store) -> Option<Command> {
         let task = match store.standing {
             Standing::Going => StoreTask::Empty,
@@ -261,7 +259,7 @@ impl Look<'_> {
         }
         let full = store.failing.as_ref().map(|failing| &failing.newest);
         let not_before = match full.filter(|failed| failed.failure.kind == failure::Kind::Full) {
-            // No job waits meanwhile, so that a newer list makes room at once.
+            // Queue no delayed job, so that a newer pack list can free space at once.
             Some(failed) if failed.job.0 > self.named_list() && self.now.since(failed.time) < MEND => return None,
             Some(_) => self.now,
             None => self.after_failure(store),
@@ -273,7 +271,7 @@ impl Look<'_> {
         }))
     }
 
-    /// The job that proves what a store has. Backups and copies go first.
+    /// Queues a store's verify or restore test, at a lower priority than backups and copies.
     fn reading(self, number: u16, store: &Store) -> Option<Command> {
         let task = self.proof(number, store)?;
         let work = Work::Store(StoreJob { store: number, task });
@@ -284,7 +282,8 @@ impl Look<'_> {
         }))
     }
 
-    /// A job that failed for good, or that somebody cancelled, is repeated an hour later. A command cancels only what an earlier one has left.
+    /// When the next job may start: an hour after a final failure or a cancellation. A single-command node cancels only leftovers,
+    /// so it resumes them at once.
     fn after_failure(self, store: &Store) -> Time {
         let is_one_command = self.presence.is_of_one_command();
         match &store.failing {
@@ -295,12 +294,12 @@ impl Look<'_> {
         }
     }
 
-    /// How long ago a copy job has said something of a store, or it was added.
+    /// Time since a copy job last reported on the store, or else since it was added.
     fn silent_for(self, store: &Store) -> i64 {
         self.now.since(store.heard.unwrap_or(store.added))
     }
 
-    /// Whether a copy job can bring changed keys now. If one has just ended without them, it did not reach the stores that have them.
+    /// Whether a copy job can bring changed keys now. A job that just ended without them did not reach the stores that have them.
     fn needs_keys(self, number: u16, store: &Store) -> bool {
         let Some(changed) = self.state.old_keys_since(self.vault, number) else {
             return false;
@@ -316,7 +315,7 @@ impl Look<'_> {
             return true;
         }
         if store.standing == Standing::Drained {
-            // It loses points that were given up, and takes nothing.
+            // A drained store takes no new data, but deleted points are still removed from it.
             return state.given_up_in(id) > 0 && self.silent_for(store) >= DAY;
         }
         let deletes = number != self.row.main && !state.keeps_all(id) && store.swept < self.named_list();
@@ -330,7 +329,8 @@ impl Look<'_> {
             || self.has_fault(number)
     }
 
-    /// Whether a copy job has to look into what the claims of a store have shown. It fills an emptied bucket again. Between commands nobody else reads the claims.
+    /// Whether a copy job must follow up on a fault in a store's claims. It refills an emptied bucket.
+    /// On a single-command node, nothing else reads the claims.
     fn has_fault(self, number: u16) -> bool {
         let fault = self
             .state
@@ -339,13 +339,13 @@ impl Look<'_> {
         fault.is_some_and(|(fault, ..)| *fault == Fault::Lost || self.presence.is_of_one_command())
     }
 
-    /// The newest list of packs that a catalogue names, by the entry that counted it; 0: none. ◆ Nothing is deleted by another one, since whoever takes the vault over
-    /// goes by what a catalogue names.
+    /// The log index that committed the newest pack list, if a catalogue names that list; else 0.
+    /// ◆ No other list may drive deletion, because a takeover of the vault uses the list that the catalogue names.
     fn named_list(self) -> u64 {
         let counted = self.state.counted_list(self.vault);
         let catalogue = self.state.vaults().get(&self.vault).and_then(|row| row.catalogue);
         let is_named = catalogue.is_some_and(|(_, session)| session.0 > counted);
-        // The last step of a cycle puts a catalogue, too.
+        // The last step of a garbage collection run also writes a catalogue.
         let is_swept = self
             .row
             .stores
@@ -354,9 +354,9 @@ impl Look<'_> {
         if is_named || is_swept { counted } else { 0 }
     }
 
-    /// Whether a job of the vault failed because something did not answer, since this store has answered last. A copy job finds out whether it was the store.
+    /// Whether a job of the vault hit an unreachable endpoint since this store last responded. A copy job finds out if it was this store.
     fn is_suspect(self, number: u16, store: &Store) -> bool {
-        // No backup tells this while all of them wait for a fail-over.
+        // While all backups wait for a failover, none of them can report this.
         let turning = self.row.turning.iter().filter_map(|number| self.row.stores.get(number));
         let failed = turning
             .filter_map(|store| Some(store.failing.as_ref()?.newest.time))
@@ -370,7 +370,7 @@ impl Look<'_> {
         failed.is_some_and(|failed| failed > answered) && self.row.writing().contains(&number)
     }
 
-    /// How a store is to be read now; none: it need not be.
+    /// The verify or restore test that is due for a store, if any.
     fn proof(self, number: u16, store: &Store) -> Option<StoreTask> {
         let tasks = [StoreTask::Verify(Level::Checks), StoreTask::Test];
         let is_open = |task| self.state.open_store_job(self.vault, number, task).is_some();
@@ -385,7 +385,7 @@ impl Look<'_> {
         if store.read_every > 0 && age(store.read_at()) >= store.read_every {
             return Some(verify);
         }
-        // Whoever restores reads the main store anyway.
+        // Restores read the main store anyway.
         (number != self.row.main && age(store.tested) >= TEST).then_some(test)
     }
 }

@@ -1,4 +1,4 @@
-//! Jobs that workers do apart: what becomes of a process whose worker has no lease for it.
+//! Detached jobs: decides what happens to a process whose worker holds no lease for it.
 
 use tresor_vocabulary::ids::{JobId, PointId, WorkerId};
 
@@ -8,18 +8,18 @@ use crate::state::command::Work;
 use crate::state::rows::JobState;
 use crate::state::work::InstantRestoreJob;
 
-/// How the job of a process stands.
+/// The status of a detached process's job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// It waits for its next attempt, or has begun it.
+    /// The job is queued for its next attempt, or running.
     GoesOn,
-    /// It is over, and nobody needs the process.
+    /// The job has ended, so the process is not needed.
     Ended,
-    /// ◆ The log does not know it, or it has failed. A machine may still run on the process, so that ends only when nobody is connected to it.
+    /// ◆ The job is not in the log, or has failed. A VM may still run on the process, so the process ends only when no client is connected.
     Unknown,
 }
 
-/// How the job stands for which a process reads a point. A log that lost its newest entries gives a job's number again, and the process may be of the lost one.
+/// The status of the job for which a process reads `point`. A log that lost its tail reuses job ids, so the point must match too.
 pub fn standing(state: &State, job: JobId, point: PointId) -> Standing {
     let row = state.jobs().get(&job);
     let row = row.filter(|row| row.spec.work.is_apart() && row.spec.work.point() == Some(point));
@@ -30,9 +30,10 @@ pub fn standing(state: &State, job: JobId, point: PointId) -> Standing {
     }
 }
 
-/// The worker that ends a cancelled job between two of its attempts, because it is there and a machine may run on the point. None: whoever cancels the job again ends it.
+/// The worker that must end a job that was cancelled between attempts: it is online, and a VM may still run on the point.
+/// With None, a second cancellation ends the job.
 ///
-/// ◆ Without the job, nobody moves the data that the machine's disks still lack.
+/// ◆ Without the job, nothing copies the data that the VM's disks still lack.
 pub fn who_ends(state: &State, presence: &Presence, job: JobId, now_ms: u64) -> Option<WorkerId> {
     let row = state.jobs().get(&job)?;
     let waits = matches!(row.state, JobState::Queued { .. }) && row.cancel_requested;
@@ -44,7 +45,7 @@ pub fn who_ends(state: &State, presence: &Presence, job: JobId, now_ms: u64) -> 
         .workers()
         .get(&worker)
         .is_some_and(|worker| !worker.drained && worker.facts.jobs);
-    // The worker of one command is gone with it.
+    // The worker of a single-command node exits with the command.
     let is_there = !presence.is_of_one_command() && presence.is_present(state, worker, now_ms);
     (waits && gets_leases && is_there).then_some(worker)
 }

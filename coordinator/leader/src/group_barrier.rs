@@ -1,19 +1,19 @@
-//! How the jobs of a group meet at one moment, without a clock that they share. Pure.
+//! The barrier that gives all jobs of a consistency group one instant, without a shared clock. Pure.
 //!
-//! Between two QEMU processes nothing is atomic. So all hold their guests before the first begins its backup, and let them go after the last has begun:
-//! no disk changes in between, and whenever each backup began, all points show the same moment.
+//! Nothing is atomic across QEMU processes. So all jobs freeze or pause their guests before the first backup begins, and release them
+//! after the last has begun. No disk changes in between, so all points show the same instant.
 //!
 //! ```text
 //! each job:     ready      held       begun        released
 //! the leader:        hold      begin       release          together
 //! ```
-//! The leader answers a step when every job of the group has reached it. ◆ [`Next::Together`] is answered only if every job has said after its last begin that
-//! none of its guests was let go too early. A guard lets go by itself after ten seconds, and the worker then says [`Reached::Loose`]. One such word, a job that
-//! is late, or another attempt at one of them takes the claim from all jobs, and never their backups.
+//! The leader answers a step when every job of the group has reached it. ◆ [`Next::Together`] requires every job to report, after its
+//! last begin, that no guest was released early. A guard releases its guest after ten seconds, and the worker then reports
+//! [`Reached::Loose`]. Such a report, a late job or a retried job voids group consistency for all jobs, but never their backups.
 //!
-//! ◆ No two groups share a moment, and no job comes to a moment that others have left. So a job of several meets the others only if this leader has queued it,
-//! and not long ago: another leader may have brought the others together before, and this one forgets a moment after an hour. A job that is tried again has a
-//! moment of its own (`Work::part`).
+//! ◆ No two groups share a barrier, and no job joins a barrier that others have passed. So a job of a multi-job group joins only if
+//! this leader queued it recently. An earlier leader may have synchronised the other jobs, and this one forgets a barrier after an hour.
+//! A retried job gets its own barrier (`Work::part`).
 
 use std::collections::BTreeMap;
 
@@ -21,47 +21,46 @@ use tresor_vocabulary::ids::{Epoch, JobId};
 
 /// How long the first jobs of a group wait for the others to be ready, milliseconds. No guest is held meanwhile.
 pub(crate) const READY_MS: u64 = 5 * 60 * 1000;
-/// How long jobs wait for each other while guests are held, milliseconds. Guards let go after ten seconds.
+/// How long jobs wait for each other while guests are held, in milliseconds. Guards release guests after ten seconds.
 pub(crate) const HELD_MS: u64 = 10_000;
-/// How long they wait to hear that all guests were held long enough, milliseconds.
+/// How long jobs wait for confirmation that all guests were held long enough, in milliseconds.
 pub(crate) const RELEASED_MS: u64 = 60_000;
-/// How long after it was queued a job can meet others, milliseconds.
+/// How long after being queued a job may still join a barrier, in milliseconds.
 pub const MEET_MS: i64 = 30 * 60 * 1000;
-/// After how long a moment is forgotten, milliseconds.
+/// How long a barrier is remembered, in milliseconds.
 const KEPT_MS: u64 = 3600 * 1000;
 const _: () = assert!(KEPT_MS > MEET_MS.unsigned_abs() + READY_MS);
 
-/// What a job has reached with all of its machines.
+/// The step that a job has reached with all of its VMs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reached {
     /// The backups can begin.
     Ready,
     /// No guest writes.
     Held,
-    /// Each backup has begun.
     Begun,
-    /// The guests go on, and none did before it was told to.
+    /// The guests run again, and none was released early.
     Released,
     /// A guest was not held, or not long enough.
     Loose,
 }
 
-/// What it does next.
+/// The leader's instruction to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// Holds its guests.
+    /// Freeze or pause the guests.
     Hold,
-    /// Begins its backups.
+    /// Begin the backups.
     Begin,
-    /// Lets its guests go.
+    /// Release the guests.
     Release,
-    /// Its points are those of the group's moment.
+    /// The job's points are consistent with the group.
     Together,
-    /// They are not. It goes on without waiting for others.
+    /// The points are not group-consistent. The job continues without waiting for others.
     Alone,
 }
 
-/// The steps, what follows when all have reached one, and how long the others wait for that.
+/// Each step, the instruction once all jobs have reached it, and its timeout.
 const STEPS: [(Reached, Next, u64); 4] = [
     (Reached::Ready, Next::Hold, READY_MS),
     (Reached::Held, Next::Begin, HELD_MS),
@@ -71,37 +70,36 @@ const STEPS: [(Reached, Next, u64); 4] = [
 
 #[derive(Debug, Clone, PartialEq)]
 struct Moment {
-    /// How far each job is, and under which lease.
+    /// Each job's lease epoch and step.
     jobs: BTreeMap<JobId, (Epoch, Reached)>,
-    /// So many steps were answered.
+    /// The number of steps answered.
     answered: usize,
-    /// Since when the present step is waited for.
+    /// When the wait for the current step began.
     since: u64,
-    /// The claim is lost.
+    /// Group consistency is lost.
     is_void: bool,
 }
 
-/// The group of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Group {
-    /// The moment that it is to have.
+    /// The barrier's id.
     pub moment: u64,
-    /// How many jobs it has.
+    /// The number of jobs in the group.
     pub jobs: u32,
     /// The job was queued more than [`MEET_MS`] ago.
     pub is_late: bool,
 }
 
-/// The moments that groups are on the way to.
+/// The barriers in progress, by id.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Moments {
     of: BTreeMap<u64, Moment>,
-    /// The newest entry of the log when the leader began: it has queued all later jobs. None: it cannot tell.
+    /// The last log index when this leader began, so it queued all later jobs. None if unknown.
     began: Option<u64>,
 }
 
 impl Moments {
-    /// Of a leader that began after that entry of the log.
+    /// For a leader that began after log index `entry`.
     pub fn of_new_leader(entry: u64) -> Self {
         Self {
             began: Some(entry),
@@ -109,7 +107,7 @@ impl Moments {
         }
     }
 
-    /// Takes what a job says, and answers what it does next; none: not all are as far.
+    /// Records a job's step and returns its next instruction, or None while other jobs lag behind.
     pub fn gather(&mut self, group: Group, lease: (JobId, Epoch), reached: Reached, now: u64) -> Option<Next> {
         self.of.retain(|_, moment| now.saturating_sub(moment.since) < KEPT_MS);
         let is_own = self.began.is_some_and(|began| lease.0.0 > began) && !group.is_late;
@@ -133,14 +131,14 @@ impl Moment {
         let is_over = self.answered == STEPS.len();
         let is_member = match self.jobs.get(&job) {
             Some((of, _)) if *of == epoch => true,
-            // Its earlier attempt has ended, and whatever that held was let go.
+            // The job's earlier attempt has ended, and its guests were released.
             Some(_) => {
                 self.is_void |= !is_over && self.answered > 0;
                 self.answered == 0
             }
             None => self.answered == 0,
         };
-        // What was answered to all stands.
+        // A final answer is never revoked.
         self.is_void |= reached == Reached::Loose && is_member && !is_over;
         let step = STEPS.iter().position(|(at, ..)| *at == reached);
         let Some(step) = step.filter(|step| is_member && !self.is_void && *step <= self.answered) else {
@@ -153,7 +151,7 @@ impl Moment {
         self.jobs.insert(job, (epoch, reached));
         let is_late = now.saturating_sub(self.since) >= patience;
         let all_are = match step {
-            // Whoever comes later than that is backed up alone.
+            // A job that arrives after the timeout is backed up alone.
             0 => self.jobs.len() >= jobs || is_late,
             _ => self.jobs.values().all(|(_, at)| *at == reached),
         };

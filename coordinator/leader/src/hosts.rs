@@ -1,4 +1,4 @@
-//! Decides which hosts of items to note before their jobs are forgotten. See `state::hosts`. Pure.
+//! Decides which items' hosts to record before their backup jobs are pruned from the state. See `state::hosts`. Pure.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +7,15 @@ use tresor_vocabulary::ids::{ItemId, JobId, WorkerId};
 use crate::state::command::Command;
 use crate::state::{BATCH_MAX, State};
 
-/// Jobs that may end between two looks of the leader, a second apart. It looks for what is due twice in that time, and queues at most [`super::pass::DUE_MAX`] jobs.
+/// Jobs that may end in the second between two calls. The leader runs two passes in that time, each of [`super::pass::DUE_MAX`] jobs.
 const SOON: usize = 2 * super::pass::DUE_MAX;
 
-/// Notes hosts that no job will tell soon. In a cluster that remembers all of its jobs there are none.
+/// Records the hosts of jobs that will soon be pruned. Returns None while the cluster still keeps all of its jobs.
 pub fn due(state: &State) -> Option<Command> {
     noted(state, state.forgotten_after(SOON))
 }
 
-/// Where these jobs, the first first, backed items up that name no host themselves, as far as that is not noted yet. What finds no room is found again next time.
+/// Records where `jobs` (oldest first) backed up items that name no host, unless known. Anything beyond one batch is found next time.
 pub(super) fn noted(state: &State, jobs: impl Iterator<Item = JobId>) -> Option<Command> {
     let jobs = jobs.filter_map(|id| state.jobs().get(&id));
     let last: BTreeMap<ItemId, WorkerId> = jobs.flat_map(|job| state.backed_up(job)).collect();

@@ -1,17 +1,15 @@
 //! Decides whether backups wait for the workers' shared index.
 //!
-//! While slots of the index have no owner, a backup cannot find out what others have stored, and nobody hears what it
-//! stores. That happens in the first seconds of a cluster, and after all machines were off. Then many items are due at
-//! the same time, and their common data would be stored for each of them. So backups wait some seconds for the owners,
-//! and then go without the index. Duplicates cost space, but a missing backup may cost data.
+//! While index slots have no owner, a backup can neither look up nor publish chunks. That happens in a cluster's first seconds, and
+//! after all hosts were off. Many items are then due at once, and each would store their common data again. So backups wait some
+//! seconds for the owners, and then run without the index. Duplicates cost space, but a missing backup may cost data.
 
-/// How long backups wait at most, in milliseconds. The first grants wait five seconds for more workers, and machines
-/// that are switched on together differ by as much.
+/// Maximum wait of backups, in milliseconds. The first grants wait five seconds for more workers, and boot times differ by as much.
 pub(crate) const WAIT_MS: u64 = 15_000;
-/// How long after the last grant they still wait, in milliseconds. A worker hears of a grant within a second, and then opens its slots.
+/// Extra wait after the last grant, in milliseconds. A worker learns of a grant within a second, and then opens its slots.
 pub(crate) const HEARD_MS: u64 = 2000;
 
-/// What a leader remembers of the owners.
+/// Tracks the current period in which slots lack owners.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Forming(Option<Lack>);
 
@@ -23,7 +21,7 @@ struct Lack {
 }
 
 impl Forming {
-    /// Notes whether slots have no owner now, though some worker may have them. `heard_ms` is how long owners need to hear of a grant.
+    /// Records whether slots lack owners although an eligible worker exists. `heard_ms` is the time that owners need to learn of a grant.
     pub(crate) fn note(&mut self, lacks_owners: bool, now_ms: u64, heard_ms: u64) {
         match &mut self.0 {
             None if lacks_owners => {
@@ -64,7 +62,7 @@ mod tests {
         forming.note(false, 8000, HEARD_MS);
         assert!(!forming.holds_backups(8000));
 
-        // A worker that starts again and again holds nothing up for ever.
+        // A worker in a restart loop does not block backups for ever.
         forming.note(true, 20_000, HEARD_MS);
         forming.note(false, 21_000, HEARD_MS);
         forming.note(true, 22_000, HEARD_MS);

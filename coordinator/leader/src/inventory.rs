@@ -1,32 +1,27 @@
-//! Which machines workers see. The leader alone has it, in memory: the hypervisors are the truth, and tell it again within half a minute.
+//! The VMs that workers see. Only the leader keeps this, in memory: hypervisors are the source of truth, and are reported every 30 s.
 //!
-//! Two workers may see one machine: while it moves, and afterwards where its definition stays behind. It is where it runs, and of two places where it seems to
-//! run at the one that was told later.
+//! Two workers may see one VM during a migration, or afterwards if its definition stays behind. The worker that runs the VM wins.
+//! If both appear to run it, the later report wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tresor_vocabulary::ids::{ItemId, MachineId, WorkerId};
 
-/// How long a new leader waits until it believes that no worker sees a machine, milliseconds: twice as long as workers take to tell.
+/// How long a new leader waits before it treats an unreported VM as gone, in milliseconds: twice the workers' report interval.
 pub const SETTLED_MS: u64 = 60_000;
 
-/// What a machine does.
+/// A VM's power state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Doing {
-    /// It is off.
     Off,
-    /// It stands still.
     Paused,
-    /// It runs.
     Running,
 }
 
 impl Doing {
-    /// All of them.
     pub const ALL: [Self; 3] = [Self::Off, Self::Paused, Self::Running];
 
-    /// Its word in messages.
     pub fn word(self) -> &'static str {
         match self {
             Self::Off => "off",
@@ -36,31 +31,27 @@ impl Doing {
     }
 }
 
-/// A machine as a worker sees it.
+/// A VM as a worker reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// Its name there.
     pub name: String,
-    /// What it does.
     pub doing: Doing,
-    /// The size of its disks.
+    /// The total size of its disks.
     pub bytes: u64,
-    /// How many there are.
     pub disks: u32,
-    /// What its definition says about it.
+    /// Metadata from the VM's definition.
     pub metadata: BTreeMap<String, String>,
-    /// Items whose bitmaps it has.
+    /// Items whose dirty bitmaps the VM has.
     pub marked_by: BTreeSet<ItemId>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 struct Sighting {
     seen: Arc<Seen>,
-    /// Counts the reports: a greater one came later.
+    /// The report's sequence number.
     report: u64,
 }
 
-/// All machines that workers see.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Sightings {
     of: BTreeMap<MachineId, BTreeMap<WorkerId, Sighting>>,
@@ -69,12 +60,12 @@ pub struct Sightings {
 }
 
 impl Sightings {
-    /// Whether no worker has told anything yet.
+    /// Whether no worker has reported yet.
     pub fn is_empty(&self) -> bool {
         self.by.is_empty()
     }
 
-    /// Whether a worker has told exactly this before.
+    /// Whether `machines` equals the worker's last report.
     pub fn are(&self, worker: WorkerId, machines: &BTreeMap<MachineId, Seen>) -> bool {
         let known = self.by.get(&worker);
         let is_same = |(machine, seen): (&MachineId, &Seen)| {
@@ -84,7 +75,7 @@ impl Sightings {
         known.is_some_and(|known| known.len() == machines.len()) && machines.iter().all(is_same)
     }
 
-    /// Takes what a worker sees now: all of it. What did not change since its last report is as old as it was.
+    /// Replaces a worker's full list of VMs. Unchanged VMs keep their old sequence number.
     pub fn note(&mut self, worker: WorkerId, machines: BTreeMap<MachineId, Seen>) {
         self.reports += 1;
         let before = self.by.insert(worker, machines.keys().copied().collect());
@@ -107,12 +98,11 @@ impl Sightings {
         }
     }
 
-    /// Who has told of machines.
+    /// The workers that have reported.
     pub fn workers(&self) -> impl Iterator<Item = WorkerId> + '_ {
         self.by.keys().copied()
     }
 
-    /// Forgets all workers but these.
     pub fn keep(&mut self, is_there: impl Fn(WorkerId) -> bool) {
         let gone: Vec<WorkerId> = self.by.keys().copied().filter(|worker| !is_there(*worker)).collect();
         for worker in gone {
@@ -131,20 +121,20 @@ impl Sightings {
         }
     }
 
-    /// The worker that has a machine now, and how it sees it.
+    /// The worker that hosts a VM now, with its report of the VM.
     pub fn place(&self, machine: MachineId) -> Option<(WorkerId, &Seen)> {
         let places = self.of.get(&machine)?.iter();
         let (worker, sighting) = places.max_by_key(|(worker, at)| (at.seen.doing, at.report, **worker))?;
         Some((*worker, &*sighting.seen))
     }
 
-    /// The machines that a worker has now.
+    /// The VMs that a worker hosts now.
     pub fn on(&self, worker: WorkerId) -> impl Iterator<Item = MachineId> + '_ {
         let seen = self.by.get(&worker).into_iter().flatten().copied();
         seen.filter(move |machine| self.place(*machine).is_some_and(|(at, _)| at == worker))
     }
 
-    /// Each machine once, where it is now.
+    /// Each VM once, with the worker that hosts it now.
     pub fn all(&self) -> impl Iterator<Item = (MachineId, WorkerId, &Seen)> {
         self.of.keys().filter_map(|machine| {
             let (worker, seen) = self.place(*machine)?;

@@ -1,30 +1,30 @@
-//! What a leader decides by itself: what is due, who does it, what has ended, what expires. Pure functions of the state, of what is known of
-//! workers, and of the time; whoever leads proposes what they return.
+//! The leader's own decisions: what is due, which worker runs it, which leases have ended, and which points expire.
+//! They are pure functions of the state, the workers' presence and the time. The leader proposes the commands that they return.
 //!
-//! Two leaders that believe to lead at once may both propose the same: the state makes an occurrence a job once, gives a job to one worker, ends
-//! a lease once, and checks every expiry again.
+//! Two coordinators that both believe they lead may propose the same command. The state machine queues an occurrence once, leases a job
+//! to one worker, ends a lease once, and rechecks every expiry.
 //!
-//! - [`plans`]: policies ready to be asked;
-//! - [`pass`]: one look at everything: what becomes due, what expires, what upkeep vaults need;
+//! - [`plans`]: compiled policies;
+//! - [`pass`]: the periodic scan for due backups, expired points and vault maintenance;
 //! - `placement`: which job a worker gets, and why another does not get it;
 //! - `detached`: what becomes of processes that outlive their workers;
-//! - `limits`: what limits of use say now;
+//! - `limits`: the limits in force now;
 //! - `shares`: how a limit is divided among the workers that use it;
 //! - `retries`: when a failed attempt is tried again;
-//! - `slots`: who answers for which share of the index;
-//! - `index_warmup`: whether backups wait for that;
+//! - `slots`: which worker owns which index slots;
+//! - `index_warmup`: whether backups wait for slot owners;
 //! - [`sweeps`]: when garbage collection runs, and which jobs it has;
-//! - [`copies`]: what vaults with several stores need;
-//! - `checks`: when the claims and the objects of stores are looked at;
-//! - `hosts`: where items were that jobs will not tell any more;
-//! - [`capabilities`]: what everybody has to know before the cluster begins with it;
+//! - [`copies`]: replication between the stores of a vault;
+//! - `checks`: when the claims and objects of stores are checked;
+//! - `hosts`: records the hosts of items before their jobs are pruned;
+//! - [`capabilities`]: features that all nodes must support before the cluster uses them;
 //! - `capacity`: how full stores are;
-//! - `unfinished`: which disks restores in place have not finished;
+//! - `unfinished`: disks left by interrupted in-place restores;
 //! - `inventory`: which VMs workers see;
-//! - `rules`: which of them are protected by themselves;
-//! - `group_barrier`: how the jobs of a group meet at one moment;
-//! - [`timing`]: how long it waits for workers;
-//! - `presence`: what the leader knows of workers and does not log.
+//! - `rules`: which VMs are protected automatically;
+//! - `group_barrier`: synchronises the jobs of a consistency group;
+//! - [`timing`]: the leader's timeouts and intervals;
+//! - `presence`: the leader's in-memory knowledge of workers.
 //!
 //! Before the log forgets a backup's job, the leader notes which worker made it. So a restore with `--all-of` finds the items of a lost host.
 //!

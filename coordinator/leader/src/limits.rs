@@ -1,6 +1,6 @@
-//! The limits that count now. Rules are compiled once for each version, and then asked with the time. Pure.
+//! Evaluates the limits in force at a given time. Rules are compiled once per version. Pure.
 //!
-//! For each rate of a limit, the lowest value of all rules with open hours counts. If none of them names the rate, the rule without hours counts.
+//! For each rate, the lowest value among rules with an open window applies. If none of them sets the rate, the rule without windows does.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::state::rows::Worker;
 
 #[derive(Debug, Clone)]
 struct Compiled {
-    /// None: always.
+    /// None if the rule always applies.
     hours: Option<(OpenHours, TimeZone)>,
     rates: LimitRates,
 }
@@ -39,12 +39,12 @@ impl Compiled {
     }
 }
 
-/// Checks that a rule can be followed.
+/// Validates a rule's windows and time zone.
 pub fn check_rule(rule: &LimitRule) -> Result<(), CalendarError> {
     Compiled::of(rule).map(drop)
 }
 
-/// All limits, ready to be asked.
+/// All limits, compiled.
 #[derive(Debug, Clone, Default)]
 pub struct LimitPlans {
     of: BTreeMap<LimitSubject, (u64, Vec<Compiled>)>,
@@ -64,7 +64,7 @@ impl LimitPlans {
             let compiled = limit.rules.iter().map(|rule| match Compiled::of(rule) {
                 Ok(compiled) => compiled,
                 Err(error) => {
-                    // This was checked when somebody set it. But a newer time zone database may lack the zone. Then the rule counts at all hours.
+                    // The rule was validated when set, but a newer time zone database may lack the zone. The rule then applies at all hours.
                     tracing::error!(%subject, %error, "cannot use the hours of a limit, so the limit always counts");
                     Compiled {
                         hours: None,
@@ -76,14 +76,13 @@ impl LimitPlans {
         }
     }
 
-    /// What a limit says now; nothing where there is none.
+    /// The rates of a subject's limit at `now`. All are unset if it has no limit.
     pub fn rates(&self, subject: &LimitSubject, now: Timestamp) -> LimitRates {
         self.of
             .get(subject)
             .map_or_else(LimitRates::default, |(_, rules)| rates_of(rules, now))
     }
 
-    /// What all of them say now.
     pub fn all(&self, now: Timestamp) -> impl Iterator<Item = (&LimitSubject, LimitRates)> {
         self.of
             .iter()
@@ -113,7 +112,7 @@ fn rates_of(rules: &[Compiled], now: Timestamp) -> LimitRates {
     }
 }
 
-/// The lower of both, one by one.
+/// The minimum of each rate.
 pub(crate) fn lower(a: LimitRates, b: LimitRates) -> LimitRates {
     fn lower<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
         a.into_iter().chain(b).min()
@@ -126,12 +125,12 @@ pub(crate) fn lower(a: LimitRates, b: LimitRates) -> LimitRates {
     }
 }
 
-/// Whether a worker stands on the host that a limit is of: by its own name or its host's.
+/// Whether `subject` is a host limit that matches the worker's name or its host's name.
 pub fn is_host_of(subject: &LimitSubject, worker: &Worker) -> bool {
     matches!(subject, LimitSubject::Host(name) if *name == worker.name || *name == worker.facts.host)
 }
 
-/// How many jobs run now whose transfers a limit binds, by worker: of a host those that read or write its disks.
+/// Running jobs whose transfers fall under a limit, per worker. A host limit covers only jobs that read or write the host's disks.
 pub fn running(state: &State, subject: &LimitSubject) -> BTreeMap<WorkerId, u64> {
     let touches_disks = |work: &Work| !work.items().is_empty() || work.restore().is_some();
     running_of(state, subject, |work| {
@@ -139,7 +138,7 @@ pub fn running(state: &State, subject: &LimitSubject) -> BTreeMap<WorkerId, u64>
     })
 }
 
-/// How many jobs run now that count to its jobs at a time: of a host all of its workers. What is done apart may take weeks, and does not count.
+/// Running jobs that count towards a concurrency limit; for a host, those of all its workers. Detached jobs may take weeks and are exempt.
 pub fn running_at_once(state: &State, subject: &LimitSubject) -> u64 {
     running_of(state, subject, |work| !work.is_apart()).values().sum()
 }
@@ -157,7 +156,7 @@ fn running_of(state: &State, subject: &LimitSubject, counts_work: impl Fn(&Work)
     counts
 }
 
-/// Whether a limit binds all that a worker does in a vault.
+/// Whether a limit covers all of a worker's jobs in a vault.
 fn binds(state: &State, subject: &LimitSubject, worker: WorkerId, vault: VaultId) -> bool {
     let row = state.workers().get(&worker);
     match subject {
@@ -168,7 +167,7 @@ fn binds(state: &State, subject: &LimitSubject, worker: WorkerId, vault: VaultId
     }
 }
 
-/// The limit by which a worker may not begin another job in a vault now; none: it may.
+/// The concurrency limit that keeps a worker from starting another job in a vault, if any.
 pub fn full(
     state: &State,
     limits: &LimitPlans,

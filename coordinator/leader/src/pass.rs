@@ -1,4 +1,4 @@
-//! The leader's look at everything: what becomes due, which leases have ended, what expires, and what vaults need.
+//! The leader's periodic scan for due backups, expired leases, expired points and vault maintenance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,22 +16,21 @@ use crate::state::rows::{Item, Policy, VaultState};
 use crate::state::work::{BackupJob, GroupBackupJob};
 use crate::state::{State, UNDO_MS};
 
-/// Jobs that one pass queues at most: more wait for the next pass, a second later, and the log is not flooded.
+/// Maximum jobs queued per pass, so that the log is not flooded. The rest wait for the next pass, a second later.
 pub const DUE_MAX: usize = 2000;
-/// Items whose points one pass looks through: all of 100,000 in under two minutes.
+/// Items checked for expiry per pass. 100,000 items take under two minutes.
 pub const EXPIRY_ITEMS: usize = 1000;
-/// Points that one pass looks through, but for the rest of its last item: all of three million in five minutes. The leader shows itself to nobody while
-/// it looks, and a hundred thousand points took a third of a second on a busy machine.
+/// Points checked per pass, which always finishes its last item. Three million points take five minutes.
+/// The leader is unresponsive during a pass, and 100,000 points took a third of a second on a busy host.
 pub const EXPIRY_POINTS: usize = 10_000;
-/// Points that one command hides or gives up.
+/// Maximum points that one command soft-deletes or deletes.
 const POINTS_A_COMMAND: usize = 500;
-/// How long changes are gathered before a catalogue is put, milliseconds.
+/// How long changes are batched before a catalogue is written, in milliseconds.
 pub const CATALOGUE_MS: i64 = 10 * 60 * 1000;
-/// Where the last look at points stopped.
+/// Where the last expiry scan stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Cursor(Option<ItemId>);
 
-/// What ends leases that have run out.
 pub fn expired_leases(state: &State, presence: &mut Presence, now: Time, now_ms: u64) -> Vec<Command> {
     presence
         .expired(state, now_ms)
@@ -44,7 +43,7 @@ pub fn expired_leases(state: &State, presence: &mut Presence, now: Time, now_ms:
         .collect()
 }
 
-/// Backups that are due now: at most [`DUE_MAX`], the longest overdue first. Machines that belong together come from [`due_groups`].
+/// Backups that are due now: at most [`DUE_MAX`], the longest overdue first. Consistency groups come from [`due_groups`].
 pub fn due_backups(state: &State, plans: &Plans, now: Time) -> Vec<Command> {
     // Compute only once what all items of a policy share.
     let standings: BTreeMap<_, (Standing<'_>, &Policy)> = state
@@ -95,10 +94,10 @@ pub fn due_backups(state: &State, plans: &Plans, now: Time) -> Vec<Command> {
         .collect()
 }
 
-/// Machines of policies that back theirs up together, as far as they are due: a job for those of each host and vault, all of one moment. A machine whose last
-/// backup still runs is not waited for, and comes when that has ended.
+/// Due backups of consistency groups: one job per host and vault, all sharing one barrier.
+/// The group does not wait for a VM whose previous backup still runs. That VM is queued afterwards.
 pub fn due_groups(state: &State, presence: &Presence, plans: &Plans, now: Time, now_ms: u64) -> Vec<Command> {
-    // Before, machines would be taken for gone that nobody has told of yet.
+    // Until all workers have reported, unreported VMs would be treated as gone.
     if state.together().is_empty() || !presence.knows_machines(now_ms) {
         return Vec::new();
     }
@@ -131,7 +130,7 @@ pub fn due_groups(state: &State, presence: &Presence, plans: &Plans, now: Time, 
     commands
 }
 
-/// The worker that has a machine: it sees the machine, or is on the host of a QEMU without libvirt.
+/// The worker that hosts a VM: it reports the VM, or runs on the host of a QEMU without libvirt.
 fn worker_of(state: &State, presence: &Presence, item: ItemId) -> Option<WorkerId> {
     match &state.machines().get(&item)?.spec.at {
         MachineAt::Libvirt(machine) => presence.machines().place(*machine).map(|(worker, _)| worker),
@@ -144,7 +143,7 @@ fn worker_of(state: &State, presence: &Presence, item: ItemId) -> Option<WorkerI
     }
 }
 
-/// The jobs for machines of one policy that are due. Those that nobody sees wait alone until somebody does.
+/// The jobs for the due VMs of one policy. A VM that no worker sees gets its own job, which waits until one does.
 fn together(
     state: &State,
     presence: &Presence,
@@ -155,7 +154,7 @@ fn together(
     let mut groups: BTreeMap<(Time, VaultId, Option<WorkerId>), Vec<ItemId>> = BTreeMap::new();
     let mut alone = Vec::new();
     for (occurrence, item, vault) in due {
-        // The one worker of a home has all of its machines, and may not have told of them yet.
+        // A standalone node's only worker has all VMs, but may not have reported them yet.
         let at = worker_of(state, presence, item).filter(|_| !presence.is_of_home());
         match at.is_some() || presence.is_of_home() {
             true => groups.entry((occurrence, vault, at)).or_default().push(item),
@@ -203,7 +202,7 @@ fn together(
     commands
 }
 
-/// The number of the moment that a group shares, which no other group has: never 0.
+/// A barrier id that is unique to the group, and never 0.
 fn moment_of(policy: PolicyId, occurrence: Time, now: Time) -> u64 {
     let mut hasher = blake3::Hasher::new_derive_key("tresor 2026 moment of a group");
     hasher.update(&policy.0);
@@ -214,13 +213,13 @@ fn moment_of(policy: PolicyId, occurrence: Time, now: Time) -> u64 {
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")).max(1)
 }
 
-/// The moment from which a policy's schedule holds for an item: nothing older is caught up.
+/// When a policy's schedule starts to apply to an item. Earlier occurrences are not caught up.
 pub fn since(item: &Item, policy: &Policy) -> jiff::Timestamp {
     item.since.max(policy.since).timestamp()
 }
 
-/// Points that their items' retention no longer keeps, and hidden ones whose time is over, of the next [`EXPIRY_ITEMS`] items, or of fewer that
-/// have [`EXPIRY_POINTS`].
+/// Soft-deletes points that retention no longer keeps, and deletes those whose undelete period is over.
+/// Scans the next [`EXPIRY_ITEMS`] items, or fewer once it reaches [`EXPIRY_POINTS`].
 pub fn expired_points(state: &State, plans: &Plans, cursor: &mut Cursor, now: Time) -> Vec<Command> {
     let mut expired = Expired::default();
     if state.marks().expiry_stopped.is_some() {
@@ -249,7 +248,7 @@ pub fn expired_points(state: &State, plans: &Plans, cursor: &mut Cursor, now: Ti
     expired.commands(state, now)
 }
 
-/// As [`expired_points`], of all items of a vault: for a command that is the node of its home and does not last for several looks.
+/// Like [`expired_points`], for all items of a vault at once. A single-command node does not live for several passes.
 pub fn expired_in(state: &State, plans: &Plans, vault: VaultId, now: Time) -> Vec<Command> {
     let mut expired = Expired::default();
     if state.marks().expiry_stopped.is_some() {
@@ -261,7 +260,7 @@ pub fn expired_in(state: &State, plans: &Plans, vault: VaultId, now: Time) -> Ve
     expired.commands(state, now)
 }
 
-/// Leaves out what would give up a point that a process reads whose job the log does not know.
+/// Drops the deletion of points that a detached process reads for a job unknown to the log.
 pub fn spare_read(presence: &Presence, commands: Vec<Command>) -> Vec<Command> {
     let mut spared = commands;
     for command in &mut spared {
@@ -273,17 +272,16 @@ pub fn spare_read(presence: &Presence, commands: Vec<Command>) -> Vec<Command> {
     spared
 }
 
-/// Points that expire.
 #[derive(Debug, Default)]
 struct Expired {
-    /// Retention no longer keeps them.
+    /// Points that retention no longer keeps.
     hidden: Vec<PointId>,
-    /// Their time to be shown again is over.
+    /// Soft-deleted points whose undelete period is over.
     given_up: Vec<PointId>,
 }
 
 impl Expired {
-    /// Adds those of an item. Returns how many points it has.
+    /// Adds an item's expired points. Returns the item's total number of points.
     fn look_at(&mut self, state: &State, plans: &Plans, (id, item): (ItemId, &Item), now: Time) -> usize {
         let mut points = 0;
         let mut views = Vec::new();
@@ -319,7 +317,7 @@ impl Expired {
     }
 
     fn commands(mut self, state: &State, now: Time) -> Vec<Command> {
-        // The cluster was off, and no person has checked its clock since. So even if the clock is wrong, points can be shown again for the full time.
+        // The cluster was off, and no operator has confirmed its clock since. Keep the full undelete period in case the clock is wrong.
         if !self.given_up.is_empty() && state.believed_lately(now) {
             self.given_up.clear();
         }
@@ -336,7 +334,7 @@ impl Expired {
     }
 }
 
-/// Goes on with vaults that are being forgotten. Whoever began may have been interrupted.
+/// Resumes vault removals, which may have been interrupted.
 pub fn removals(state: &State) -> Vec<Command> {
     let going = state
         .vaults()
@@ -345,8 +343,8 @@ pub fn removals(state: &State) -> Vec<Command> {
     going.map(|(vault, _)| Command::RemoveVault { vault: *vault }).collect()
 }
 
-/// Catalogues that are behind what is known: put one when changes have been gathered for a while, and the first soon. `lent` are vaults whose keys commands
-/// lend: of others that have no key in the log a job would only wait.
+/// Queues jobs for outdated catalogues: a vault's first at once, later ones after changes were batched.
+/// `lent` are the vaults whose keys commands lend. Other vaults without a key in the log are skipped, as their jobs would only wait.
 pub fn catalogues_due(state: &State, lent: &BTreeSet<VaultId>, now: Time) -> Vec<Command> {
     let mut commands = Vec::new();
     for (id, vault) in state.vaults().iter() {
@@ -361,10 +359,10 @@ pub fn catalogues_due(state: &State, lent: &BTreeSet<VaultId>, now: Time) -> Vec
     commands
 }
 
-/// Has a catalogue of a vault put.
+/// Queues the job that writes a vault's catalogue.
 pub fn catalogue(vault: VaultId, now: Time) -> Command {
     Command::Enqueue(JobSpec {
-        // This goes before waiting jobs, because it is short and saves what nothing else can.
+        // This goes before other queued jobs, because it is short and saves state that nothing else saves.
         priority: 1,
         ..JobSpec::at_once(vault, Work::Catalogue, now)
     })

@@ -1,8 +1,8 @@
-//! Which job a worker gets.
+//! Chooses the next job for a worker.
 //!
-//! Of the jobs that a worker may have, the first by: whether somebody waits for its data, as for those of a restore; priority; the vault that has the fewest
-//! running jobs; the item's policy that has the fewest; the longest wait; the number. So one vault with ten thousand waiting items does not keep others from
-//! their turn. Backups wait some seconds for the owners of the shared index, where those are about to come (`index_warmup`).
+//! Eligible jobs rank by: a user waiting for the data (as in a restore), priority, fewest running jobs in the vault, fewest under the
+//! item's policy, longest wait, and job id. So one vault with ten thousand queued items does not starve the others.
+//! Backups wait some seconds if the index slots are about to get owners (`index_warmup`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -24,27 +24,27 @@ use crate::state::stores::Stores;
 use crate::state::work::StoreJob;
 use crate::state::{APART_MAX, State};
 
-/// How many jobs run in one vault at a time: its store gets no more at once, whatever the number of workers.
+/// Maximum concurrent jobs in one vault. It caps the load on the store, whatever the number of workers.
 pub const VAULT_JOBS_MAX: u64 = 256;
-/// How long a job that failed on one worker waits for another one that may have it, milliseconds.
+/// How long a job that failed on one worker waits for another eligible worker, in milliseconds.
 pub(crate) const ELSEWHERE_MS: i64 = 120_000;
 
-/// Workers that read for one backup besides the one that has it. With more, what they read waits for the store.
+/// Maximum extra workers that read for one backup. With more, the store is the bottleneck.
 pub(crate) const HELPERS_MAX: usize = 7;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// It was not heard of lately, or never registered.
+    /// The worker sent no recent heartbeat, or never registered.
     #[error("is silent")]
     Silent,
     #[error("drains")]
     Drained,
     #[error("has no free permit")]
     Busy,
-    /// It answers for slots of the index only.
+    /// The worker only serves index slots.
     #[error("runs no jobs")]
     NoJobs,
-    /// It does not know all that this cluster does: [`Skills`](super::capabilities::Skills).
+    /// The worker lacks a feature that this cluster uses: [`Skills`](super::capabilities::Skills).
     #[error("runs an older version, which does not know all that this cluster does")]
     Old,
     #[error("does not reach {0}")]
@@ -61,7 +61,7 @@ pub enum Unfit {
     Elsewhere,
     #[error("waits: {limit} is limited to {max} jobs at a time")]
     Limited {
-        /// Of what: `host hv1`.
+        /// The limit's subject, such as `host hv1`.
         limit: String,
         max: u32,
     },
@@ -76,17 +76,16 @@ pub enum Waiting {
     Window,
     VaultBusy,
     Index,
-    /// Its vault is about to change to other stores.
     FailOver,
-    /// Its vault wants each point in more stores than can take it now.
+    /// Too few stores are available for the vault's write quorum.
     Stores,
-    /// It deletes the data of its vault, where other jobs run.
+    /// The job deletes its vault's data, and other jobs still run there.
     Alone,
-    /// Only a passphrase opens its vault, and nobody has typed it.
+    /// The vault needs a passphrase, and no command has supplied it.
     Key,
-    /// No worker is fit: the name of each, and why not it.
+    /// No worker is eligible. Holds each worker's name and reason.
     NoWorker(Vec<(String, Unfit)>),
-    /// Nothing keeps it: it is next.
+    /// Nothing blocks the job.
     Next,
 }
 
@@ -121,41 +120,39 @@ impl fmt::Display for Waiting {
     }
 }
 
-/// Whether the data of a vault are being deleted. The job that does so runs alone, and no other one waits there.
+/// Whether a vault's data is being deleted. The deleting job runs alone, and no other job is queued there.
 fn is_being_deleted(state: &State, vault: VaultId) -> bool {
     let row = state.vaults().get(&vault);
     row.is_some_and(|row| matches!(row.state, VaultState::Deleting { .. }))
 }
 
-/// Whether backups wait until the vault has changed to other stores.
+/// Whether a failover is pending, which blocks backups.
 fn is_turning(state: &State, vault: VaultId) -> bool {
     state.stores().get(&vault).is_some_and(|row| !row.turning.is_empty())
 }
 
-/// Whether a job backs up what could not count now: too few stores would have it.
+/// Whether a job is a backup that could not reach its write quorum now.
 fn is_short_of_stores(state: &State, job: &Job) -> bool {
     let items = job.spec.work.items();
     !items.is_empty() && state.is_short(job.spec.vault, items)
 }
 
-/// The policy of what a job backs up.
 fn policy_of(state: &State, job: &Job) -> Option<PolicyId> {
     state.items().get(job.spec.work.items().first()?)?.spec.policy
 }
 
-/// By whose windows a job begins: those of a scheduled backup's policy. What a person starts runs at once.
+/// The calendar whose backup windows apply to a job. Only scheduled backups have one; manual jobs run at once.
 fn calendar_of<'p>(state: &State, plans: &'p Plans, job: &Job) -> Option<&'p Compiled> {
     job.spec.occurrence?;
     plans.get(policy_of(state, job)?)?.ok()?.calendar.as_ref()
 }
 
-/// Whether a job may begin now, as far as windows say.
 fn window_is_open(state: &State, plans: &Plans, job: &Job, now: Time) -> bool {
     calendar_of(state, plans, job).is_none_or(|calendar| calendar.is_open(now.timestamp()))
 }
 
-/// Since when a job waits that could have begun: since its time came, or the windows of its policy opened if that was later. None where it does not wait,
-/// or may not begin now. Upkeep of stores is meant to wait while there are backups.
+/// Since when a queued job could have begun: its earliest start, or the opening of its backup window if later.
+/// None if it is not queued or may not begin now. Also None for store maintenance, which is meant to wait for backups.
 pub fn kept_waiting_since(state: &State, plans: &Plans, job: &Job, now: Time) -> Option<Time> {
     if matches!(job.spec.work, Work::Sweep(_) | Work::Store(_)) {
         return None;
@@ -172,12 +169,12 @@ pub fn kept_waiting_since(state: &State, plans: &Plans, job: &Job, now: Time) ->
     }
 }
 
-/// Why a worker cannot work in a vault; none: it reaches a store of it.
+/// Why a worker cannot work in a vault. None if it reaches one of the vault's stores.
 pub fn unreached_store(state: &State, worker: &Worker, vault: VaultId) -> Option<Unfit> {
     unreached_all(worker, state.urls_of(vault))
 }
 
-/// The first of some stores, if a worker reaches none of them.
+/// Names the first of `urls` if the worker reaches none of them.
 fn unreached_all<'u>(worker: &Worker, urls: impl IntoIterator<Item = &'u str>) -> Option<Unfit> {
     let mut first = None;
     for url in urls {
@@ -189,7 +186,7 @@ fn unreached_all<'u>(worker: &Worker, urls: impl IntoIterator<Item = &'u str>) -
     first.map(|url| Unfit::Store(url.to_owned()))
 }
 
-/// Why a worker cannot do a job, as far as stores go. With several stores, a backup needs one to which it may write, and a copy needs its own and another one.
+/// Why a worker does not reach the stores that a job needs. A backup needs a writable store, and a copy needs its target and a source.
 fn unreached_for(state: &State, worker: &Worker, job: &Job) -> Option<Unfit> {
     let vault = job.spec.vault;
     let Some(row) = state.stores().get(&vault) else {
@@ -207,7 +204,7 @@ fn unreached_for(state: &State, worker: &Worker, job: &Job) -> Option<Unfit> {
     }
 }
 
-/// The stores from which a job copies to another one; none if it is no such job.
+/// The source stores of a copy job. Empty for other jobs.
 fn sources<'s>(row: &'s Stores, job: &Job) -> impl Iterator<Item = &'s str> {
     let to = match job.spec.work {
         Work::Store(StoreJob {
@@ -223,8 +220,7 @@ fn sources<'s>(row: &'s Stores, job: &Job) -> impl Iterator<Item = &'s str> {
     others.map(|(_, store)| store.url.as_str())
 }
 
-/// How far a worker is from what a job sees to; less is better. Whoever reaches both sides of a copy needs nobody else. Whoever is in the region of a store hears its
-/// answers sooner.
+/// Ranks a worker for a store job; lower is better. Reaching both sides of a copy avoids a relay, and the store's region cuts latency.
 fn distance(state: &State, worker: &Worker, job: &Job) -> (bool, bool) {
     let (row, Work::Store(StoreJob { store, .. })) = (state.stores().get(&job.spec.vault), &job.spec.work) else {
         return (false, false);
@@ -259,7 +255,7 @@ fn lacks_label(worker: &Worker, item: &ItemSpec) -> Option<Unfit> {
         .map(|(key, value)| Unfit::Label(format!("{key}={value}")))
 }
 
-/// The UUID of an item that is a machine of libvirt.
+/// The UUID of an item that is a libvirt VM.
 pub fn machine_of(state: &State, item: ItemId) -> Option<MachineId> {
     state.machines().get(&item)?.spec.at.id()
 }
@@ -273,12 +269,12 @@ fn unfit_for_item(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
     }
 }
 
-/// Why a worker cannot back an item up, whatever it does now; none: it reaches its disks and its vault's store.
+/// Why a worker cannot back up an item, regardless of load. None if it reaches the disks and the vault's store.
 pub fn unreached(state: &State, worker: &Worker, item: &ItemSpec) -> Option<Unfit> {
     unreached_store(state, worker, item.vault).or_else(|| unfit_for_disks(worker, item))
 }
 
-/// Why this job is not for this worker, whatever others do; none: it may have it.
+/// Why a worker is not eligible for a job, regardless of load. None if it is.
 fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> Option<Unfit> {
     if matches!(
         job.spec.work,
@@ -291,9 +287,9 @@ fn unfit_for_work(state: &State, presence: &Presence, id: WorkerId, worker: &Wor
         return Some(Unfit::Old);
     }
     unreached_for(state, worker, job).or_else(|| match (job.spec.work.items().first(), job.spec.work.host()) {
-        // Of several machines the first decides: they are on one host, or the job goes on where the others are.
+        // In a group the first VM decides. The VMs share a host, or the job continues where the others are.
         (Some(item), _) => unfit_for_item(state, presence, id, worker, *item),
-        // Its name alone: files of a restore belong on the one machine that was named.
+        // Match only the worker's name: a restore must write its files on exactly the named worker.
         (_, Some(host)) if host != worker.name => Some(Unfit::Host(host.to_owned())),
         _ => None,
     })
@@ -318,7 +314,7 @@ pub fn has_worker(state: &State, presence: &Presence, job: &Job, now_ms: u64) ->
     })
 }
 
-/// The limit of jobs at a time that keeps a worker from this one: of its store, of the worker, of the host.
+/// The concurrency limit of a store, worker or host that keeps a worker from this job, if any.
 fn limited(state: &State, plans: &Plans, worker: WorkerId, job: &Job, now: Time) -> Option<Unfit> {
     if plans.limits().is_empty() {
         return None;
@@ -328,7 +324,7 @@ fn limited(state: &State, plans: &Plans, worker: WorkerId, job: &Job, now: Time)
     Some(Unfit::Limited { limit, max })
 }
 
-/// Whether a job failed on this worker and should be tried elsewhere first, or a worker that is nearer to its store may have it.
+/// Whether to leave a job to another worker: it just failed on this one, or an eligible worker is nearer to its store.
 fn should_go_elsewhere(
     state: &State,
     presence: &Presence,
@@ -369,10 +365,10 @@ fn has_failed_there(id: WorkerId, job_id: JobId, job: &Job) -> bool {
     failure.kind == failure::Kind::Lost || retry().is_some_and(|retry| retry.elsewhere)
 }
 
-/// What decides between two jobs: the urgency of their kinds, since when they wait, their numbers.
+/// The sort key of jobs: the urgency of their kind, their earliest start, and their id.
 type Rank = ((Reverse<Urgency>, u64, u64), Time, JobId);
 
-/// Why a worker cannot begin a job now that is done apart. It needs no permit, and goes by no limit of jobs at a time: somebody waits for it.
+/// Why a worker cannot begin a detached job now. A user waits for such a job, so it ignores permits and concurrency limits.
 fn unfit_apart(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, now_ms: u64) -> Option<Unfit> {
     match unfit_now(state, presence, id, worker, now_ms) {
         None | Some(Unfit::Busy) if state.running_on(id).apart >= APART_MAX => Some(Unfit::Busy),
@@ -381,7 +377,7 @@ fn unfit_apart(state: &State, presence: &Presence, id: WorkerId, worker: &Worker
     }
 }
 
-/// The job that a worker begins apart now, if there is one for it.
+/// The next detached job for a worker, if any.
 pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time, now_ms: u64) -> Option<JobId> {
     let worker = state.workers().get(&id).filter(|worker| !worker.removed)?;
     if unfit_apart(state, presence, id, worker, now_ms).is_some() {
@@ -389,7 +385,7 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
     }
     let may_begin = |job: &JobId| {
         let job = state.jobs().get(job);
-        // In a home, the command that asked for such a job does it. The job keeps the point.
+        // In standalone mode, the requesting command runs such a job itself. The job only pins the point.
         let job = job.filter(|job| !presence.is_of_home() || !job.spec.work.is_done_by_command());
         job.is_some_and(|job| unfit_for_work(state, presence, id, worker, job).is_none())
     };
@@ -405,10 +401,10 @@ pub fn choose_apart(state: &State, presence: &Presence, id: WorkerId, now: Time,
     None
 }
 
-/// The job that a worker gets now, if there is one for it. `choose_apart` gives those that need no permit.
+/// The next job for a worker, if any. `choose_apart` returns those that need no permit.
 ///
-/// Cost: a look at the first job of every place that the worker is, every machine on it among them, and of every kind; and at those after it that failed on
-/// this worker just now.
+/// Cost: reads the head of each kind's queue for every place that the worker matches, including each of its VMs.
+/// It reads further only past jobs that just failed on this worker.
 pub fn choose(
     state: &State,
     presence: &Presence,
@@ -432,8 +428,8 @@ pub fn choose(
         false => places.extend(presence.machines().on(id).map(Place::Machine)),
     }
     let holds_backups = presence.holds_backups(now_ms);
-    // ◆ What a fail-over waits for is copied by jobs of the same workers. So backups that wait for it keep no other job waiting.
-    // Nobody reads disks either for a point that could not count.
+    // ◆ The same workers run the copy jobs that a failover waits for. So backups blocked by the failover must not block other jobs.
+    // Backups that cannot reach their write quorum do not start either.
     let is_held = |kind: &Kind| {
         let is_backup = kind.reach == Reach::Written;
         is_backup && (holds_backups || is_turning(state, kind.vault) || state.is_short(kind.vault, &[]))
@@ -459,7 +455,7 @@ pub fn choose(
                 if best.is_some_and(|best| rank >= best) {
                     break;
                 }
-                // What is so of the first is so of all of its kind.
+                // These checks give the same result for all jobs of a kind, so only the first is checked.
                 if is_first
                     && (unfit_for_work(state, presence, id, worker, job).is_some()
                         || !window_is_open(state, plans, job, now)
@@ -481,14 +477,14 @@ pub fn choose(
     best.map(|(.., job)| job)
 }
 
-/// Whether a worker could read for a job that another one has, whatever it does now. Disks of machines are read by the worker that began their backup alone.
+/// Whether a worker could read disks for another worker's job, regardless of load. Only the worker that began a VM's backup reads it.
 pub fn can_help(state: &State, presence: &Presence, id: WorkerId, worker: &Worker, job: &Job) -> bool {
     let reads_machines = job.spec.work.items().iter().any(|item| state.machines().contains(item));
     !worker.removed && !reads_machines && unfit_for_work(state, presence, id, worker, job).is_none()
 }
 
-/// Other workers that could read the disks of a job that one has: those that reach them and the store, have the vault's key because they answer for slots of
-/// the index, and have room now. The idlest first.
+/// Other workers that could read a job's disks, the least busy first. They reach the disks and the store, and have a free permit.
+/// They also own index slots, and therefore have the vault's key.
 pub fn helpers(state: &State, presence: &Presence, of: WorkerId, job: JobId, now_ms: u64) -> Vec<WorkerId> {
     let Some(job) = state.jobs().get(&job) else {
         return Vec::new();

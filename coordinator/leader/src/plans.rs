@@ -1,4 +1,4 @@
-//! Compiled policies. Each version's texts are compiled only once.
+//! Compiled policies. Each version of a policy is compiled once.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,14 @@ use crate::state::command::PolicySpec;
 use crate::state::entry::Time;
 use crate::state::rows::Policy;
 
-/// Why the texts of a policy mean nothing.
+/// Why a policy is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     /// Schedule, zone, windows or jitter.
     #[error(transparent)]
     Calendar(#[from] CalendarError),
-    /// The retention.
     #[error(transparent)]
     Retention(#[from] RetentionError),
-    /// The jitter.
     #[error("jitter: must be 0 or more")]
     Jitter,
 }
@@ -40,19 +38,19 @@ impl PlanError {
     }
 }
 
-/// A policy ready to be asked.
+/// A compiled policy.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// When backups are due; none: never by themselves.
+    /// None if the policy has no schedule.
     pub calendar: Option<Compiled>,
-    /// What is kept; none: everything.
+    /// None keeps all points.
     pub retention: Option<Retention>,
-    /// The zone of its days and weeks.
+    /// The time zone that defines its days and weeks.
     pub zone: TimeZone,
 }
 
 impl Plan {
-    /// Of the texts of a policy. `anchor` is where `every` counts from.
+    /// Compiles a policy. `every` intervals count from `anchor`.
     pub fn of(spec: &PolicySpec, anchor: Time) -> Result<Self, PlanError> {
         let zone = zone::find(&spec.zone).map_err(CalendarError::from)?;
         let calendar = calendar(spec)?
@@ -98,7 +96,7 @@ pub struct Plans {
 }
 
 impl Plans {
-    /// Compiles what is new, forgets what is gone.
+    /// Compiles new and changed policies and limits, and drops removed ones.
     pub fn refresh(&mut self, state: &State) {
         self.limits.refresh(state);
         self.of.retain(|id, _| state.policies().contains(id));
@@ -112,18 +110,17 @@ impl Plans {
     fn compile(policy: &Policy) -> Result<Plan, PlanError> {
         let plan = Plan::of(&policy.spec, policy.since);
         if let Err(error) = &plan {
-            // This was checked when somebody made it. But a newer time zone database may lack the zone.
+            // The policy was validated when set, but a newer time zone database may lack the zone.
             tracing::error!(policy = policy.spec.name, %error, "a policy has errors");
         }
         plan
     }
 
-    /// Limits of use.
     pub fn limits(&self) -> &LimitPlans {
         &self.limits
     }
 
-    /// The plan of a policy; the reason where its texts mean nothing any more.
+    /// A policy's plan, or the error if it no longer compiles.
     pub fn get(&self, id: PolicyId) -> Option<Result<&Plan, &PlanError>> {
         self.of.get(&id).map(|(_, plan)| plan.as_ref())
     }

@@ -1,7 +1,7 @@
-//! What the leader knows about workers without the log: when it last heard of each, how far their jobs are, and when their leases end.
+//! The leader's in-memory knowledge of workers: last heartbeats, job progress and lease deadlines.
 //!
-//! Times are milliseconds of the leader's monotonic clock. A new leader has not heard of anybody. It gives every lease its
-//! full length again, so that a change of leaders alone ends none. Only results are logged, such as the end of a lease.
+//! Times are milliseconds of the leader's monotonic clock. A new leader starts empty and gives every lease a full term, so that
+//! a leader change alone ends none. Only results are logged, such as the end of a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,28 +23,28 @@ use crate::state::State;
 use crate::state::limits::LimitSubject;
 use crate::state::rows::{Vault, VaultState};
 
-/// How long a lease lasts after it was granted or renewed, milliseconds. Long enough for a new leader (5 s) and a few lost beats.
+/// Lease duration after a grant or renewal, in milliseconds. It outlasts an election (5 s) and a few lost heartbeats.
 pub const LEASE_MS: u64 = 30_000;
-/// How often a worker is to beat, milliseconds: twice in a lease may be lost.
+/// Heartbeat interval, in milliseconds. Two heartbeats per lease may be lost.
 pub const BEAT_MS: u64 = 10_000;
-/// A worker that was not heard of for so long gets no new leases, milliseconds.
+/// A worker without a heartbeat for this long gets no new leases, in milliseconds.
 pub const SILENT_MS: u64 = 25_000;
-/// Jobs whose reports are remembered: who waits for a job asks within moments of its end.
+/// Maximum cached job reports. A client that waits for a job fetches its report right after the end.
 pub(crate) const REPORTS_MAX: usize = 256;
-/// Largest report that is remembered, bytes: some thousand findings. A backup of 128 disks has less than 20 KB.
+/// Maximum size of a cached report: some thousand verify errors. A backup of 128 disks has less than 20 KB.
 pub(crate) const REPORT_BYTES_MAX: usize = 1 << 20;
 
-/// Attempts that have ended of which it is remembered how far they were said to be: for the logs of those that nobody reported.
+/// Maximum ended attempts whose last progress is kept, for the logs of attempts that ended without a report.
 pub(crate) const LAST_HEARD_MAX: usize = 1024;
 
-/// How far a job is, as its worker said last.
+/// A job's progress, as its worker last reported it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct JobProgress {
     pub stage: String,
     pub bytes_done: u64,
     pub bytes_total: u64,
     pub bytes_stored: u64,
-    /// Of a job that serves a point: where its disks are.
+    /// The exported disks, if the job serves a point.
     pub served: Vec<v1::ServedDisk>,
 }
 
@@ -55,14 +55,14 @@ struct Held {
     progress: JobProgress,
 }
 
-/// What was heard of an attempt last.
+/// An attempt's last reported progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastHeard {
     pub at: u64,
     pub progress: JobProgress,
 }
 
-/// When a worker was heard of, and what it said.
+/// A worker's last heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heard {
     pub life: [u8; 16],
@@ -74,7 +74,7 @@ pub struct Heard {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SaidLease {
     pub job: JobId,
-    /// The fence.
+    /// The fencing token.
     pub epoch: Epoch,
     pub progress: JobProgress,
 }
@@ -82,64 +82,58 @@ pub struct SaidLease {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BeatAnswer {
     pub held: Vec<(JobId, Epoch)>,
-    /// Those of them that are to end.
+    /// The held leases whose jobs were cancelled.
     pub cancelled: Vec<(JobId, Epoch)>,
 }
 
-/// The leader's knowledge of workers.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Presence {
     workers: BTreeMap<WorkerId, Heard>,
     leases: BTreeMap<JobId, Held>,
-    /// What was heard last of attempts that have ended; the oldest are forgotten.
+    /// The last progress of ended attempts. The oldest are evicted.
     ended: BTreeMap<Epoch, LastHeard>,
-    /// When the certificates end that workers showed last, Unix seconds.
+    /// Expiry of the certificate that each worker last presented, in Unix seconds.
     certificates: BTreeMap<WorkerId, i64>,
-    /// Vaults whose newest catalogue had no room for all of their rows.
+    /// Vaults whose newest catalogue was truncated.
     cut: BTreeSet<VaultId>,
     /// Vaults whose keys commands lend now.
     lent: BTreeSet<VaultId>,
-    /// Its one worker is in this process, and begins when there is work: it is not missed before.
+    /// Single-command node: the only worker is in this process and starts on demand, so it never counts as offline.
     begins_when_needed: bool,
-    /// Coordinator and worker are one process, the node of a home.
+    /// Standalone mode: coordinator and worker are one process.
     is_of_home: bool,
-    /// What attempts made, in detail.
     reports: BTreeMap<JobId, (Epoch, Arc<v1::Report>)>,
-    /// How limits are divided among workers.
     shares: Shares,
-    /// Whether slots of the index lack owners.
+    /// Whether index slots lack owners.
     forming: Forming,
-    /// How long it waits for them.
     timing: Timing,
-    /// Machines that workers see. Shared, because copies of all of this are made for every look.
+    /// In an `Arc`, because the whole struct is cloned for every pass.
     machines: Arc<Sightings>,
-    /// Groups on the way to one moment.
+    /// Barriers of consistency groups in progress.
     pub moments: Moments,
-    /// How full stores are.
+    /// Free space in stores.
     pub rooms: Rooms,
-    /// When stores were looked at.
     pub checks: super::checks::Checks,
-    /// Disks that restores in place have not finished.
+    /// Disks left by interrupted in-place restores.
     pub unfinished: Unfinished,
-    /// What each worker knows, and in which life it said so.
+    /// Each worker's features, with the incarnation that reported them.
     skills: BTreeMap<WorkerId, ([u8; 16], Skills)>,
     /// Workers whose last heartbeat shows that they cannot check stores.
     pub without_checks: BTreeSet<WorkerId>,
-    /// Coordinators that do not know all that this program knows, or have not said so, and what they know.
+    /// Coordinators that lack a feature of this version or have not reported it, with the features that they have.
     behind: BTreeMap<MemberId, Skills>,
-    /// Points that processes read whose jobs the log does not know.
+    /// Points that detached processes read for jobs unknown to the log.
     read: BTreeMap<WorkerId, BTreeSet<PointId>>,
-    /// Vaults in which a command wants space to be freed and stores to be filled, if this coordinator stands for one.
+    /// On a single-command node, the vaults in which the command wants garbage collection and replication.
     wanted: BTreeSet<VaultId>,
-    /// When a job failed last in a vault because something did not answer, by the monotonic clock.
+    /// When a job in each vault last failed on an unreachable endpoint, by the monotonic clock.
     unanswered: BTreeMap<VaultId, u64>,
-    /// When it began to lead.
+    /// When this coordinator became leader.
     began: u64,
 }
 
 impl Presence {
-    /// Notes when the certificate ends that a worker showed, Unix seconds; none: it showed none that is known here, and what it showed before may have
-    /// been renewed since.
+    /// Records the expiry of a worker's certificate, in Unix seconds. None drops the old value, since the certificate may have been renewed.
     pub fn note_certificate(&mut self, worker: WorkerId, ends: Option<i64>) {
         match ends {
             Some(ends) => self.certificates.insert(worker, ends),
@@ -147,12 +141,12 @@ impl Presence {
         };
     }
 
-    /// When the certificate of a worker ends, Unix seconds, if it has shown one.
+    /// Expiry of a worker's certificate in Unix seconds, if it has presented one.
     pub fn certificate_ends(&self, worker: WorkerId) -> Option<i64> {
         self.certificates.get(&worker).copied()
     }
 
-    /// When the certificates end that workers showed last, Unix seconds.
+    /// Expiry of the certificate that each worker last presented, in Unix seconds.
     pub fn certificates(&self) -> impl Iterator<Item = (WorkerId, i64)> + '_ {
         self.certificates.iter().map(|(worker, ends)| (*worker, *ends))
     }
@@ -166,12 +160,12 @@ impl Presence {
         }
     }
 
-    /// Whether the newest catalogue of a vault had no room for all of its rows, as far as this coordinator knows.
+    /// Whether a vault's newest catalogue was truncated, as far as this coordinator knows.
     pub fn is_cut(&self, vault: VaultId) -> bool {
         self.cut.contains(&vault)
     }
 
-    /// Notes which points processes on a worker's host read for jobs that the log does not know: a log that lost its newest entries may have had those jobs.
+    /// Records the points that a worker's detached processes read for unknown jobs. The log may have lost those jobs with its tail.
     pub fn note_read(&mut self, worker: WorkerId, points: BTreeSet<PointId>) {
         match points.is_empty() {
             true => self.read.remove(&worker),
@@ -179,12 +173,11 @@ impl Presence {
         };
     }
 
-    /// Whether such a process reads a point, as far as its worker was heard.
+    /// Whether a worker has reported that such a process reads the point.
     pub fn is_read(&self, point: PointId) -> bool {
         self.read.values().any(|points| points.contains(&point))
     }
 
-    /// Notes the vaults whose keys commands lend now.
     pub fn note_lent(&mut self, vaults: BTreeSet<VaultId>) {
         self.lent = vaults;
     }
@@ -194,13 +187,13 @@ impl Presence {
         &self.lent
     }
 
-    /// Whether nobody here can open a vault: its key is not in the log, and no command lends it. Who deletes its data needs no key.
+    /// Whether a vault's key is neither in the log nor lent by a command. Deleting a vault's data needs no key.
     pub fn lacks_key(&self, state: &State, vault: VaultId) -> bool {
         let needs_one = |row: &Vault| !row.has_key() && !matches!(row.state, VaultState::Deleting { .. });
         state.vaults().get(&vault).is_some_and(needs_one) && !self.lent.contains(&vault)
     }
 
-    /// Of a coordinator that stands for one command of a person: its one worker is there whenever there is work.
+    /// For a single-command node, whose only worker is available whenever there is work.
     pub fn of_one_command() -> Self {
         Self {
             begins_when_needed: true,
@@ -208,8 +201,7 @@ impl Presence {
         }
     }
 
-    /// Of the coordinator of a home that is served: its one worker is in its process, and that of an earlier process ended with it. So nobody has a share of a
-    /// limit that was given before.
+    /// For a long-running standalone node. Its only worker is in this process, so no earlier worker still holds a share of a limit.
     pub fn of_one_process() -> Self {
         Self {
             is_of_home: true,
@@ -218,12 +210,12 @@ impl Presence {
         }
     }
 
-    /// Whether coordinator and worker are one process, the node of a home.
+    /// Whether this is a standalone node: coordinator and worker in one process.
     pub fn is_of_home(&self) -> bool {
         self.is_of_home
     }
 
-    /// Of a leader that began now, after that entry of the log: what leaders before it knew of workers is not known to it.
+    /// For a leader elected at `now`, after log index `entry`. It inherits no knowledge of workers.
     pub fn of_new_leader(now: u64, entry: u64, timing: Timing) -> Self {
         Self {
             shares: Shares::of_new_leader(now, timing.lease_ms, entry),
@@ -234,12 +226,12 @@ impl Presence {
         }
     }
 
-    /// Notes what a worker knows in this life.
+    /// Records the features of this incarnation of a worker.
     pub fn note_skills(&mut self, worker: WorkerId, life: [u8; 16], skills: Skills) {
         self.skills.insert(worker, (life, skills));
     }
 
-    /// What a worker has said in its present life that it knows. That of a home is of the same program as its coordinator.
+    /// The features that a worker's current incarnation has reported. A standalone node's worker has all of them.
     pub fn skills_of(&self, state: &State, worker: WorkerId) -> Skills {
         if self.is_of_home {
             return Skills::ALL;
@@ -249,12 +241,12 @@ impl Presence {
         said.map(|(_, skills)| *skills).unwrap_or_default()
     }
 
-    /// Whether a worker knows all that this cluster does already.
+    /// Whether a worker supports all features that this cluster uses.
     pub fn is_skilled(&self, state: &State, worker: WorkerId) -> bool {
         self.skills_of(state, worker).covers(Skills::used(state))
     }
 
-    /// Whether the present life of a worker was heard of, and does not know all that this cluster does. One that was not heard yet may know it.
+    /// Whether a worker's current incarnation is known to lack a feature that this cluster uses. False before its first heartbeat.
     pub fn is_outdated(&self, state: &State, worker: WorkerId) -> bool {
         let needed = Skills::used(state);
         if needed == Skills::default() {
@@ -265,44 +257,42 @@ impl Presence {
         is_heard && !self.skills_of(state, worker).covers(needed)
     }
 
-    /// Notes which coordinators do not know all that this program knows, or have not said so, and what they know.
     pub fn note_behind(&mut self, members: BTreeMap<MemberId, Skills>) {
         self.behind = members;
     }
 
-    /// Coordinators that lack a skill, or have not said that they have it.
+    /// Coordinators that lack a needed feature, or have not reported it.
     pub fn behind(&self, needed: Skills) -> impl Iterator<Item = MemberId> {
         let behind = self.behind.iter().filter(move |(_, skills)| !skills.covers(needed));
         behind.map(|(id, _)| *id)
     }
 
-    /// Notes that a job failed because something did not answer. It may have been a store.
+    /// Records that a job failed on an unreachable endpoint, which may have been a store.
     pub fn note_unanswered(&mut self, vault: VaultId, now_ms: u64) {
         self.unanswered.insert(vault, now_ms);
     }
 
-    /// When a job failed last in a vault because something did not answer.
     pub(crate) fn unanswered(&self, vault: VaultId) -> Option<u64> {
         self.unanswered.get(&vault).copied()
     }
 
-    /// Whether this coordinator stands for one command of a person.
+    /// Whether this is a single-command node: a standalone node that lives only as long as one CLI command.
     pub fn is_of_one_command(&self) -> bool {
         self.begins_when_needed
     }
 
-    /// Notes that a command wants the space of a vault to be freed, and its stores to be filled.
+    /// Records that a command wants garbage collection and replication in a vault.
     pub fn want_space(&mut self, vault: VaultId) {
         self.wanted.insert(vault);
     }
 
-    /// Whether this coordinator frees space in a vault, and fills its stores. One that stands for a command does so only where a command wants it: a person who
-    /// restores a point waits for nothing else.
+    /// Whether this coordinator runs garbage collection and replication in a vault.
+    /// A single-command node does so only on request, so that a restore waits for nothing else.
     pub fn frees_space(&self, vault: VaultId) -> bool {
         !self.begins_when_needed || self.wanted.contains(&vault)
     }
 
-    /// Takes which machines a worker sees: all of them.
+    /// Replaces the full list of VMs that a worker sees.
     pub fn note_machines(&mut self, state: &State, worker: WorkerId, machines: BTreeMap<MachineId, Seen>) {
         let is_there = |worker: WorkerId| state.workers().get(&worker).is_some_and(|row| !row.removed);
         if self.machines.are(worker, &machines) && self.machines.workers().all(is_there) {
@@ -313,22 +303,21 @@ impl Presence {
         known.note(worker, machines);
     }
 
-    /// Machines that workers see.
     pub fn machines(&self) -> &Sightings {
         &self.machines
     }
 
-    /// Whether every worker has had the time to tell which machines it sees.
+    /// Whether every worker has had time to report its VMs.
     pub fn knows_machines(&self, now: u64) -> bool {
         self.is_of_home || now.saturating_sub(self.began) >= self.timing.machines_ms
     }
 
-    /// Whether a worker has a machine now. The one worker of a home is asked for any: it may not run before there is work.
+    /// Whether a worker hosts a VM now. Always true in standalone mode, where the worker may not start before there is work.
     pub(crate) fn has_machine(&self, worker: WorkerId, machine: MachineId) -> bool {
         self.is_of_home || self.machines.place(machine).is_some_and(|(at, _)| at == worker)
     }
 
-    /// Notes whether slots of the index have no owner that answers, though some worker may have them.
+    /// Records whether index slots lack a live owner although an eligible worker exists.
     pub fn note_owners(&mut self, lacks_owners: bool, now: u64) {
         self.forming.note(lacks_owners, now, self.timing.heard_ms);
     }
@@ -338,12 +327,11 @@ impl Presence {
         self.forming.holds_backups(now)
     }
 
-    /// How long it waits for workers.
     pub fn timing(&self) -> Timing {
         self.timing
     }
 
-    /// Answers what a worker says of its shares of limits: of every limit that it shares with others, what it acts on from now.
+    /// Takes a worker's reported shares, and returns its new share of each limit that it shares with other workers.
     pub fn share(
         &mut self,
         state: &State,
@@ -377,8 +365,7 @@ impl Presence {
             .collect()
     }
 
-    /// Remembers what an attempt made, for those who wait for its job. One that is too large is forgotten at once, and so is that of the oldest job when
-    /// there are too many.
+    /// Caches an attempt's report for clients that wait for the job. Drops an oversized report, and evicts the oldest job when full.
     pub fn note_report(&mut self, job: JobId, epoch: Epoch, report: v1::Report) {
         if report.encoded_len() > REPORT_BYTES_MAX {
             return;
@@ -389,13 +376,12 @@ impl Presence {
         }
     }
 
-    /// What an attempt made, if it is remembered.
     pub fn report(&self, job: JobId, epoch: Epoch) -> Option<Arc<v1::Report>> {
         let (of, report) = self.reports.get(&job)?;
         (*of == epoch).then(|| Arc::clone(report))
     }
 
-    /// Notes that a worker lives.
+    /// Records a worker's heartbeat.
     pub fn hear(&mut self, worker: WorkerId, life: [u8; 16], clock_ms: i64, now: u64) {
         let heard = Heard {
             life,
@@ -444,8 +430,7 @@ impl Presence {
         answer
     }
 
-    /// Leases that have ended: whose worker was not heard of in time, is removed, or has another life. Leases that were not known yet get a full
-    /// term; what is known of ended jobs is dropped.
+    /// Returns the leases whose worker timed out, was removed or restarted. Unknown leases get a full term, and ended ones are dropped.
     pub fn expired(&mut self, state: &State, now: u64) -> Vec<(JobId, Epoch)> {
         let mut expired = Vec::new();
         let mut known = BTreeMap::new();
@@ -464,7 +449,7 @@ impl Presence {
                     }
                 }
             };
-            // Another life of the worker cannot continue the work of the earlier one.
+            // A new incarnation of the worker cannot continue the old one's work.
             let alive = state
                 .workers()
                 .get(&attempt.worker)
@@ -481,7 +466,7 @@ impl Presence {
     }
 
     fn note_ended(&mut self, held: Held) {
-        // Nobody ever heard where this one was, so there is nothing to report.
+        // The attempt never reported progress, so there is nothing to keep.
         if held.progress.stage.is_empty() {
             return;
         }
@@ -495,7 +480,7 @@ impl Presence {
         }
     }
 
-    /// What was heard of an attempt last, whether it still runs or not.
+    /// The last reported progress of an attempt, running or ended.
     pub fn last_heard(&self, job: JobId, epoch: Epoch) -> Option<LastHeard> {
         let running = self.leases.get(&job).filter(|held| held.epoch == epoch);
         let running = running
@@ -507,17 +492,17 @@ impl Presence {
         running.or_else(|| self.ended.get(&epoch).cloned())
     }
 
-    /// What was heard of a worker last.
+    /// A worker's last heartbeat.
     pub fn heard(&self, worker: WorkerId) -> Option<Heard> {
         self.workers.get(&worker).copied()
     }
 
-    /// The wall clocks of workers minus ours, as each said last, milliseconds.
+    /// Each worker's last reported wall clock minus ours, in milliseconds.
     pub fn clocks(&self) -> impl Iterator<Item = i64> + '_ {
         self.workers.values().map(|heard| heard.clock_ms)
     }
 
-    /// Whether a worker may get new leases: heard of lately, in the life that is registered.
+    /// Whether a worker may get new leases: its registered incarnation sent a recent heartbeat.
     pub fn is_present(&self, state: &State, worker: WorkerId, now: u64) -> bool {
         let life = state.workers().get(&worker).and_then(|row| row.life);
         if self.begins_when_needed && life.is_some() {
@@ -528,7 +513,6 @@ impl Presence {
             .is_some_and(|heard| Some(heard.life) == life && now.saturating_sub(heard.at) < self.timing.silent_ms)
     }
 
-    /// How far a job is.
     pub fn progress(&self, job: JobId) -> Option<&JobProgress> {
         self.leases.get(&job).map(|held| &held.progress)
     }

@@ -1,4 +1,4 @@
-//! Which workers pass objects on. A job that copies to a store needs that where no worker reaches both sides.
+//! Chooses workers that relay objects. A copy job needs a relay if no worker reaches both stores.
 
 use tresor_vocabulary::ids::WorkerId;
 
@@ -8,28 +8,27 @@ use crate::state::State;
 use crate::state::command::Work;
 use crate::state::rows::{Job, Worker};
 
-/// Workers that are told of for one store. The job asks another one when one does not answer.
+/// Maximum relays offered per store. The job tries the next one if a relay does not respond.
 const RELAYS_MAX: usize = 3;
 
-/// Whether a worker can pass on what a store has.
 fn can_relay(worker: &Worker, url: &str) -> bool {
     !worker.removed && !worker.facts.serves.is_empty() && reaches_store(worker, url)
 }
 
-/// Whether some worker can pass on what one of these stores has.
+/// Whether some worker can relay one of these stores.
 pub(super) fn are_relayed<'u>(state: &State, urls: impl IntoIterator<Item = &'u str>) -> bool {
     let is_relayed = |url: &str| state.workers().iter().any(|(_, worker)| can_relay(worker, url));
     urls.into_iter().any(is_relayed)
 }
 
-/// Whether a worker may be asked for objects of a job that sees to a store.
+/// Whether a worker may be asked to relay objects for a store job.
 pub fn may_relay(state: &State, worker: &Worker, job: &Job) -> bool {
     let is_of_store = matches!(job.spec.work, Work::Store(_));
     let row = state.stores().get(&job.spec.vault).filter(|_| is_of_store);
     row.is_some_and(|row| row.stores.values().any(|store| can_relay(worker, &store.url)))
 }
 
-/// The stores of a job's vault that its worker does not reach, by number, and who passes on what they have. The idlest worker comes first.
+/// For each store that the job's worker does not reach: its number and its relays, the least busy first.
 pub fn relays(state: &State, presence: &Presence, of: WorkerId, job: &Job, now_ms: u64) -> Vec<(u16, Vec<WorkerId>)> {
     let is_of_store = matches!(job.spec.work, Work::Store(_));
     let row = state.stores().get(&job.spec.vault).filter(|_| is_of_store);

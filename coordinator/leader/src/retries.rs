@@ -10,13 +10,13 @@ use crate::state::entry::Time;
 use crate::state::rows::Job;
 use crate::state::work::StoreJob;
 
-/// The most attempts that count of a job that is done apart: fewer than end one after failures that may pass.
+/// Cap on the counted attempts of a detached job. It is below the number at which transient failures become final.
 const APART_ATTEMPTS: u32 = 3;
 
-/// How many attempts count against another one.
+/// The number of attempts that count towards the retry limit.
 ///
-/// ◆ A machine may run on a job that is done apart. So that goes on after any number of restarts of its worker, and for as long as its store is away. Only attempts count
-/// that failed in the same way, one after the other.
+/// ◆ A VM may run on a detached job. So the job survives any number of worker restarts, and a store outage of any length.
+/// Only consecutive failures of the same kind count.
 fn attempts(job: &Job, kind: failure::Kind) -> u32 {
     if !job.spec.work.is_apart() {
         return job.attempts_made;
@@ -26,16 +26,16 @@ fn attempts(job: &Job, kind: failure::Kind) -> u32 {
     u32::try_from(alike + 1).map_or(APART_ATTEMPTS, |alike| alike.min(APART_ATTEMPTS))
 }
 
-/// When the job is tried again if its running attempt fails now; none: it has failed for good.
-///
-/// The job's number is the seed, so that a new leader says the same.
+/// When to retry a job whose running attempt fails now. None if the failure is final.
+/// The job id seeds the jitter, so that a new leader computes the same time.
 pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Option<Time> {
     let row = state.jobs().get(&job)?;
-    // The node gives the next revision of a vault's keys to one attempt, and forgets it. Whoever made it hears of the failure.
+    // The node hands the next key revision to one attempt and then forgets it. The requester gets the failure.
     if matches!(row.spec.work, Work::Keys(_)) {
         return None;
     }
-    // Somebody waits for a check, and asks again. A cycle in a full store has deleted what it can, and has to end before another one can find more.
+    // The caller waits for a check and can ask again. Garbage collection in a full store has deleted what it can,
+    // and must end before a new run can find more.
     let is_check = matches!(
         row.spec.work,
         Work::Store(StoreJob {
@@ -47,8 +47,7 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
         return None;
     }
     let made = match row.spec.work {
-        // A store is filled, or emptied, for as long as that takes.
-        // A full one gets a new job, as soon as a list lets something go.
+        // Copying to a store, or emptying it, is retried without limit. A full store gets a new job once a pack list allows deletions.
         Work::Store(StoreJob {
             task: StoreTask::Copy, ..
         }) if kind == failure::Kind::Full => return None,
@@ -61,10 +60,10 @@ pub fn retry_at(state: &State, job: JobId, kind: failure::Kind, now: Time) -> Op
     schedule::retry_at(made, now.timestamp(), kind, &job.0.to_be_bytes()).map(|retry| retry.at.into())
 }
 
-/// When the job is tried again after its worker said why it failed. `of_machine`: for something on the worker's machine, and not in the vault or its store.
+/// When to retry a job after its worker reported a failure. `of_machine` means that the cause is on the host, not in the vault or store.
 ///
-/// A restore whose target is wrong (no such folder, no room, not permitted, in use) has failed for good: it can be made on that machine alone, and somebody waits who
-/// can mend it. To come back by itself would be dangerous, too: the machine whose disk it is may have been mended otherwise by then.
+/// A restore with a bad target (missing directory, no space, no permission, in use) fails for good. Only that host can run it, and the
+/// waiting user can fix the target. An automatic retry is also dangerous: the disk's VM may have been repaired another way by then.
 pub fn retry_reported(state: &State, job: JobId, kind: failure::Kind, of_machine: bool, now: Time) -> Option<Time> {
     let is_restore = state.jobs().get(&job)?.spec.work.restore().is_some();
     let is_of_target = match kind {
@@ -73,7 +72,7 @@ pub fn retry_reported(state: &State, job: JobId, kind: failure::Kind, of_machine
         | failure::Kind::Full
         | failure::Kind::Fenced
         | failure::Kind::Unsupported => of_machine,
-        // These problems may pass by themselves, or another attempt may avoid them.
+        // These failures may be transient, or another attempt may avoid them.
         failure::Kind::Retry
         | failure::Kind::Corrupt
         | failure::Kind::Bug

@@ -1,7 +1,7 @@
-//! Which machines are protected by themselves. Pure.
+//! Protects VMs automatically by rules. Pure.
 //!
-//! The first rule that matches a new machine protects it. A machine that a person has unprotected is not new. Neither is one whose name an item has that was
-//! protected by its files: those are the machine's.
+//! The first matching rule protects a new VM. A VM that a user has unprotected is not new. Neither is a VM with the name of an item
+//! that was protected by its disk files, because those files are taken to be the VM's.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +15,22 @@ use crate::state::rows::Worker;
 use crate::state::rules::Rule;
 use crate::state::{ITEMS_MAX, State};
 
-/// Machines that one look protects at most: more follow a second later, and the log is not flooded.
+/// Maximum VMs protected per pass, so that the log is not flooded. The rest follow a second later.
 pub(crate) const PROTECTED_MAX: usize = 100;
 /// Longest name of an item, bytes.
 const NAME_MAX: usize = 255;
 
-/// How a machine that a worker sees stands.
+/// The protection status of a VM that a worker sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Nobody has decided about it.
+    /// The VM was never protected or unprotected.
     New,
-    /// It is protected.
     Protected(ItemId),
-    /// A person has unprotected it.
+    /// A user has unprotected the VM.
     Unprotected,
 }
 
 impl Standing {
-    /// Of a machine on a worker.
     pub fn of(state: &State, machine: MachineId, seen: &Seen, worker: &Worker) -> Self {
         if let Some(item) = state.protected_machine(machine) {
             return Self::Protected(item);
@@ -45,7 +43,7 @@ impl Standing {
             let Some(item) = state.items().get(&id).filter(|item| is_host(&item.spec.host, worker)) else {
                 continue;
             };
-            // An item that was found in a vault has no disks, and the machine goes on where it was.
+            // An item discovered in a vault has no disks. The VM counts as new, and continues that item.
             match item.spec.disks.is_empty() {
                 true => {}
                 false if item.protected => return Self::Protected(id),
@@ -56,7 +54,7 @@ impl Standing {
     }
 }
 
-/// The machines whose files an item has, as far as workers see them. None of an item that is a machine.
+/// The reported VMs whose disk files an item protects. Empty if the item is itself a VM.
 pub fn machines_of_files(state: &State, presence: &Presence, item: ItemId) -> Vec<MachineId> {
     if state.machines().contains(&item) {
         return Vec::new();
@@ -68,12 +66,12 @@ pub fn machines_of_files(state: &State, presence: &Presence, item: ItemId) -> Ve
     of_item.map(|(machine, ..)| machine).collect()
 }
 
-/// Whether a worker is where somebody says: on any host, or on this one.
+/// Whether a worker matches `host`. An empty `host` matches any worker.
 fn is_host(host: &str, worker: &Worker) -> bool {
     host.is_empty() || host == worker.name || host == worker.facts.host
 }
 
-/// The first rule that matches a machine. `rules` are in their order.
+/// The first rule that matches a VM. `rules` must be in evaluation order.
 pub fn matching<'r>(rules: &[(&'r str, &'r Rule)], seen: &Seen, worker: &Worker) -> Option<(&'r str, &'r RuleSpec)> {
     let matches = |rule: &RuleSpec| {
         let mut wanted = rule.metadata.iter();
@@ -89,7 +87,7 @@ pub fn matching<'r>(rules: &[(&'r str, &'r Rule)], seen: &Seen, worker: &Worker)
 pub fn fits(pattern: &str, name: &str) -> bool {
     let (pattern, name): (Vec<char>, Vec<char>) = (pattern.chars().collect(), name.chars().collect());
     let (mut at, mut read) = (0, 0);
-    // The newest `*`, and up to where it stands for the name: it takes one character more whenever the rest does not fit.
+    // The latest `*` and the end of its match. On a mismatch, backtrack and let it match one more character.
     let mut star: Option<(usize, usize)> = None;
     while read < name.len() {
         match pattern.get(at) {
@@ -113,10 +111,10 @@ pub fn fits(pattern: &str, name: &str) -> bool {
     pattern[at..].iter().all(|c| *c == '*')
 }
 
-/// New machines that rules protect now.
+/// Commands that protect the new VMs that match a rule.
 pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
     let rules = state.rules_in_order();
-    // What the log would refuse again and again is not asked for.
+    // At the item limit, the log would reject the same commands on every pass.
     if rules.is_empty() || state.items().len() as u64 >= ITEMS_MAX {
         return Vec::new();
     }
@@ -146,7 +144,7 @@ pub fn due(state: &State, presence: &Presence, now: Time) -> Vec<Command> {
     due.take(PROTECTED_MAX).collect()
 }
 
-/// An id that nobody else draws. Of two leaders that both protect a machine the log takes one.
+/// A unique item id. If two leaders protect the same VM, the log accepts only one.
 fn item_id(machine: MachineId, vault: VaultId, now: Time) -> ItemId {
     let mut hasher = blake3::Hasher::new_derive_key("tresor 2026 item that a rule makes");
     hasher.update(&machine.0);
@@ -155,7 +153,7 @@ fn item_id(machine: MachineId, vault: VaultId, now: Time) -> ItemId {
     ItemId(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
-/// The machine's name. Where another item of the vault has that name, the beginning of the machine's UUID follows, or all of it.
+/// The VM's name. If another item of the vault has that name, appends a prefix of the VM's UUID, or all of it.
 fn free_name(state: &State, name: &str, machine: MachineId, vault: VaultId) -> String {
     let is_free = |name: &str| {
         let mut items = state.items_named(name).filter_map(|id| state.items().get(&id));

@@ -1,11 +1,10 @@
 //! Divides the limit of a store or a host among the workers that use it. Pure. The leader keeps the shares in memory.
 //!
-//! A worker's share, in millionths, follows from how much it has to do under the limit. That is the number of its jobs in the log,
-//! or the number that it reports, if that is higher. The log does not know about ranges for other workers' jobs, slots of the index
-//! that are being made, or attempts beyond their lease. A worker with only such work would get no share, and would wait for ever.
+//! A worker's share, in millionths, follows its demand: its number of jobs in the log, or the number that it reports if that is higher.
+//! The log does not know about ranges read for other workers' jobs, index slots being rebuilt, or attempts that outlive their lease.
+//! Without the report, a worker with only such work would get no share and wait for ever.
 //!
-//! **The shares that workers use never exceed the whole limit**, even if messages are lost and workers come and go. The
-//! reasons are:
+//! **The shares in use never exceed the whole limit**, even if messages are lost and workers come and go:
 //!
 //! 1. A worker uses a share only if a heartbeat was answered within the last length of a lease. Its own clock counts
 //!    from when it sent that heartbeat. Afterwards it uses none until the next answer.
@@ -22,8 +21,8 @@
 //!
 //! The number of jobs that a worker reports decides only how much it wants. So a wrong number cannot make the sum larger.
 //!
-//! Leases rely on clocks with about the same speed, and `MARGIN_MS` covers the difference. A share moves within one
-//! heartbeat of each worker, and these come at once when the log's jobs change.
+//! Leases rely on clocks with about the same rate, and `MARGIN_MS` covers the drift. A share moves within one heartbeat of each
+//! worker, and workers send one at once when the log's jobs change.
 
 use std::collections::BTreeMap;
 
@@ -31,29 +30,29 @@ use tresor_vocabulary::ids::WorkerId;
 
 use crate::state::limits::LimitSubject;
 
-/// All of a limit.
+/// The whole limit, in millionths.
 pub const WHOLE: u32 = 1_000_000;
-/// What clocks may differ by over a lease, milliseconds, and rounding.
+/// Allowance for clock drift over one lease and for rounding, in milliseconds.
 pub(crate) const MARGIN_MS: u64 = 1000;
 
-/// A life of a worker: an earlier one may go on for a while beside it.
+/// One incarnation of a worker. An earlier incarnation may still run for a while.
 pub(crate) type Holder = (WorkerId, [u8; 16]);
 
-/// What a worker says of a limit with a beat.
+/// A worker's heartbeat report about one limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Said {
-    /// The share that it acts on.
+    /// The share that the worker enforces now.
     pub share: u32,
-    /// How many work under it there; 0 from workers that do not say it.
+    /// The worker's number of tasks under the limit. 0 from workers that do not report it.
     pub uses: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Holding {
     share: u32,
-    /// As it said last.
+    /// As last reported.
     uses: u32,
-    /// Of the leader's clock.
+    /// Expiry, by the leader's clock.
     until: u64,
 }
 
@@ -61,31 +60,30 @@ struct Holding {
 pub struct Shared<'a> {
     pub subject: &'a LimitSubject,
     pub since: u64,
-    /// How many jobs each worker runs that it binds.
+    /// Running jobs under the limit, per worker.
     pub jobs: &'a BTreeMap<WorkerId, u64>,
 }
 
-/// An answer to a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Given {
-    /// What it acts on from now.
+    /// The share that the worker must enforce from now on.
     pub share: u32,
-    /// Whether more is meant for it, and others hold it still: it is to ask again soon.
+    /// The worker is due more than this, but others still hold it. The worker should ask again soon.
     pub is_pending: bool,
 }
 
 /// Shares of all limits that workers share, as the leader knows them.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Shares {
-    /// From when on nothing is held that this leader did not give; none: a lease after the first beat.
+    /// When all shares from earlier leaders have expired. None means one lease after the first heartbeat.
     known_from: Option<u64>,
-    /// The newest entry of the log when the leader began: nobody gave shares of limits that were made after it.
+    /// The last log index when this leader began. No earlier leader gave out shares of limits created after it.
     began: Option<u64>,
     held: BTreeMap<LimitSubject, BTreeMap<Holder, Holding>>,
 }
 
 impl Shares {
-    /// Answers the beat of a worker. `lease`: its length, milliseconds.
+    /// Answers a worker's heartbeat. `lease` is the lease duration in milliseconds.
     pub(crate) fn exchange(&mut self, shared: Shared<'_>, holder: Holder, said: Said, now: u64, lease: u64) -> Given {
         let known_from = *self.known_from.get_or_insert(now + lease + MARGIN_MS);
         let Shared { subject, since, jobs } = shared;
@@ -118,7 +116,7 @@ impl Shares {
         }
     }
 
-    /// Of a leader that is the only one there ever was: nothing was given before.
+    /// For a standalone node, where no earlier shares exist.
     pub(crate) fn of_one_process() -> Self {
         Self {
             known_from: Some(0),
@@ -127,7 +125,7 @@ impl Shares {
         }
     }
 
-    /// Of a leader that began now, after that entry of the log.
+    /// For a leader elected at `now`, after log index `entry`.
     pub(crate) fn of_new_leader(now: u64, lease: u64, entry: u64) -> Self {
         Self {
             known_from: Some(now + lease + MARGIN_MS),
@@ -137,7 +135,7 @@ impl Shares {
     }
 }
 
-/// How many work under a limit on other workers than `this`.
+/// The number of tasks under a limit on workers other than `this`.
 fn working_elsewhere(held: &BTreeMap<Holder, Holding>, jobs: &BTreeMap<WorkerId, u64>, this: WorkerId) -> u64 {
     let mut working = jobs.clone();
     for ((worker, _), holding) in held {
@@ -175,7 +173,7 @@ mod tests {
         shares.exchange(shared, holder, said, now, LEASE)
     }
 
-    /// A worker as it behaves: it acts on what it was answered last, for a lease from when it asked.
+    /// A model worker: it enforces its last granted share for one lease, counted from its request.
     #[derive(Debug, Clone, Copy, Default)]
     struct Acting {
         share: u32,
@@ -190,13 +188,13 @@ mod tests {
 
     #[derive(Debug, Clone)]
     enum Step {
-        /// So many jobs of a worker are in the log, and so many work there.
+        /// Sets a worker's jobs in the log, and its reported tasks.
         Jobs {
             worker: usize,
             jobs: u64,
             uses: u32,
         },
-        /// A beat is sent, heard `late` after, and the answer comes or not.
+        /// A heartbeat arrives `late` after it was sent, and its response may be lost.
         Beat {
             worker: usize,
             late: u64,
@@ -231,7 +229,7 @@ mod tests {
             let mut uses = [0; 3];
             let mut acting = [Acting::default(); 3];
             let mut now = 0;
-            // At the end everybody is heard for as long as a new leader waits, and some beats more.
+            // Finally, deliver all heartbeats for as long as a new leader waits, and a few more.
             let settling = (0..40_usize).flat_map(|_| {
                 let beat = |worker| Step::Beat { worker, late: 0, is_answered: true };
                 (0..3).map(beat).chain([Step::Wait(1000)])

@@ -1,16 +1,16 @@
-//! Decides which worker gets which slots of the index. [`plan`] is pure, and [`Moves`] is what the leader remembers between two plans.
+//! Assigns index slots to workers. [`plan`] is pure, and [`Moves`] is the leader's memory between two plans.
 //!
-//! Slots without an owner are granted at once. If a worker's process restarted, it gets its slots back with all their data. Slots of a dead,
-//! removed or missing worker go to those with the fewest. Slots of a running owner move only to make the numbers equal, after a worker joined
-//! or drains. Such a move costs a rebuild, and sessions that rely on the slot have to ask again. So these moves come in batches
-//! (`BATCH_SLOTS`, `BATCH_MS`). They wait for a limited time (`WAIT_MS`) if a session was refused twice because of moved slots.
+//! Unowned slots are granted at once. A restarted worker gets its slots back with all their data. Slots of a dead, removed or missing
+//! worker go to the workers with the fewest. Slots of a live owner move only to rebalance, after a worker joins or drains.
+//! Such a move costs a rebuild, and sessions that rely on the slot must repeat their lookups. So these moves come in batches
+//! (`BATCH_SLOTS`, `BATCH_MS`). They wait up to `WAIT_MS` if a session was refused twice because of moved slots.
 //!
-//! A slot belongs to all vaults. A worker that does not reach a vault's store cannot keep its chunks, and everybody
-//! would store them again. So such a worker gets no slots while another one reaches all stores.
+//! A slot covers all vaults. A worker that does not reach a vault's store cannot index its chunks, and backups would store them again.
+//! So such a worker gets no slots while another one reaches all stores.
 //!
-//! ◆ Once a cycle has begun to free space, a worker that knows no lists of packs gets no slots at all. It would answer with packs that are about to be
-//! deleted. All owners of slots knew lists when the first cycle began ([`super::capabilities`]). So only a new life of a worker can lack them, and the slots of its
-//! former life answer nobody.
+//! ◆ Once garbage collection has first run, a worker without support for pack lists gets no slots. It would return packs that are about
+//! to be deleted. All slot owners supported pack lists when the first run began ([`super::capabilities`]). So only a new incarnation
+//! can lack that support, and the slots of the former incarnation answer no lookups.
 //!
 //! Two leaders may make the same plan. Each grant names the newest grant that its leader knew, and the log accepts only one of them.
 
@@ -25,58 +25,56 @@ use crate::state::entry::Time;
 use crate::state::rows::{Slot, VaultState, Worker};
 use crate::state::{SLOTS, State};
 
-/// How many slots one planned batch moves at most: a sixteenth of the index. It is rebuilt before the next batch, and
-/// most sessions rely on other slots.
+/// Maximum slots per rebalancing batch: a sixteenth of the index. They are rebuilt before the next batch, and most sessions use others.
 pub(crate) const BATCH_SLOTS: usize = 256;
-/// The time between two planned batches, in milliseconds. By then the new owners have rebuilt their slots, and refused
-/// sessions have asked again. A second worker has its half after eight batches.
+/// Interval between rebalancing batches, in milliseconds. By then the new owners have rebuilt their slots, and refused sessions have
+/// retried. A second worker has its half after eight batches.
 pub(crate) const BATCH_MS: u64 = 60_000;
-/// The time after a grant before the next one, in milliseconds. Every worker gets the whole map after each grant, which is 80 KiB with a thousand
-/// workers. If all restart together, each of three coordinators sends about 15 MiB in a second. A restarted worker waits two seconds more.
+/// Minimum interval between grants, in milliseconds. After each grant every worker gets the whole map, 80 KiB with a thousand workers.
+/// If all restart together, each of three coordinators sends about 15 MiB in a second. A restarted worker waits two seconds more.
 pub(crate) const GRANT_MS: u64 = 2000;
 /// How long planned moves wait for sessions that were refused twice, in milliseconds. Such a session usually ends within
 /// minutes. Then one batch goes anyway, so that a cluster can drain a worker even if some session is always unlucky.
 pub(crate) const WAIT_MS: u64 = 10 * 60_000;
 /// Refusals of a session after which planned moves wait for it.
 pub(crate) const REFUSALS: u32 = 2;
-/// How long after slots that lack entries were granted again others that do are, milliseconds. A worker that cannot open a vault lacks something of every
-/// session, and making its share anew each time would help nobody.
+/// Minimum interval between regrants of incomplete slots, in milliseconds. A worker that cannot open a vault misses entries from
+/// every session, and rebuilding its slots each time would not help.
 pub(crate) const LACKS_MS: u64 = 10 * 60_000;
-/// How long after the last worker joined the first grants of all slots wait, in milliseconds. Workers of a new cluster
-/// come together. If the first one got all slots, they would have to move again.
+/// Delay of the first grants after the last worker joined, in milliseconds. Workers of a new cluster join together.
+/// If the first one got all slots, they would have to move again.
 pub(crate) const SETTLE_MS: i64 = 5000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stand {
-    /// Heard of lately in its present life: it may get slots.
+    /// The current incarnation sent a recent heartbeat, so the worker may get slots.
     Here,
-    /// Not heard of lately, or not yet by this leader: it keeps what it has.
+    /// No recent heartbeat, or none yet to this leader. The worker keeps its slots.
     Quiet,
-    /// Not heard of for a lease: what it has goes to others.
+    /// No heartbeat for a whole lease. The worker's slots go to others.
     Dead,
 }
 
-/// A worker that answers for slots.
+/// A worker that serves index slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Server {
     pub stand: Stand,
-    /// Whether it is to have none: it drains, or reaches less than others.
+    /// The worker should own no slots: it drains, or reaches fewer stores than others.
     pub drained: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owned {
     pub worker: WorkerId,
-    /// Whether the owner's present life got this slot, and it does not have to start again. Otherwise nobody answers for it properly.
+    /// Whether the owner's current incarnation was granted this slot, and it needs no rebuild. Otherwise the slot is not properly served.
     pub(crate) is_live: bool,
 }
 
-/// What is to be granted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Slots that nobody answers for.
+    /// Grants of slots without a live owner.
     pub at_once: Vec<(u16, WorkerId)>,
-    /// Slots that move from one that answers for them to another one, all that are to.
+    /// All pending rebalancing moves between live owners.
     pub moves: Vec<(u16, WorkerId)>,
 }
 
@@ -90,7 +88,7 @@ fn shares(loads: &BTreeMap<WorkerId, usize>, slots: usize) -> BTreeMap<WorkerId,
     by_load.into_iter().enumerate().map(share).collect()
 }
 
-/// Raises the lowest loads to a common level by `give` slots in all; nobody above `cap`. How many each gets.
+/// Distributes `give` slots to the least loaded workers, up to a load of `cap`. Returns how many each gets.
 fn fill(loads: &BTreeMap<WorkerId, usize>, give: usize, cap: usize) -> BTreeMap<WorkerId, usize> {
     let mut lowest: BTreeSet<(usize, WorkerId)> = loads.iter().map(|(id, load)| (*load, *id)).collect();
     let mut gets = BTreeMap::new();
@@ -106,17 +104,16 @@ fn fill(loads: &BTreeMap<WorkerId, usize>, give: usize, cap: usize) -> BTreeMap<
     gets
 }
 
-/// Hands slots out in order, each worker its own row of neighbours: so the map has few runs.
+/// Assigns slots in order, a contiguous range to each worker, so that the map has few runs.
 fn hand_out(slots: impl IntoIterator<Item = u16>, gets: BTreeMap<WorkerId, usize>) -> Vec<(u16, WorkerId)> {
     let owners = gets.into_iter().flat_map(|(id, count)| std::iter::repeat_n(id, count));
     slots.into_iter().zip(owners).collect()
 }
 
-/// Decides who gets which of the slots `0..count`. `owned` has the slots with an owner, and `servers` the workers that are not removed and serve.
-///
-/// Cost: some steps for each slot and worker.
+/// Assigns the slots `0..count`, in a few steps per slot and worker. `owned` has the slots with an owner.
+/// `servers` has the workers that serve slots and are not removed.
 pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerId, Server>) -> Plan {
-    // All workers that should share, as far as the leader knows. Only those that are here get slots now.
+    // All workers that should own slots, as far as the leader knows. Only those that are online get slots now.
     let shares_in = |id: &WorkerId| {
         let server = servers.get(id);
         server.is_some_and(|server| server.stand != Stand::Dead && !server.drained)
@@ -126,7 +123,7 @@ pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerI
     let mut loads: BTreeMap<WorkerId, usize> = servers.keys().filter(|id| shares_in(id)).map(|id| (*id, 0)).collect();
     let mut at_once = Vec::new();
     let mut orphans = Vec::new();
-    // Slots that a drained worker still answers for, and those of the workers that share.
+    // Slots that a drained worker still serves, and the slots of the remaining owners.
     let mut leaving = Vec::new();
     let mut had: BTreeMap<WorkerId, Vec<u16>> = BTreeMap::new();
     for slot in 0..count {
@@ -148,7 +145,7 @@ pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerI
         } else if owner.is_live {
             leaving.push(slot);
         } else if anyone_gets {
-            // A drained worker restarted. Its slots have to move anyway, so move them now, while nobody answers for them.
+            // A drained worker restarted. Its slots must move anyway, so move them now, while nobody serves them.
             orphans.push(slot);
         } else if is_here(&id) {
             at_once.push((slot, id));
@@ -165,7 +162,7 @@ pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerI
         .filter(|(id, _)| is_here(id))
         .map(|(id, load)| (*id, *load))
         .collect();
-    // A silent worker may be back in a moment, so nobody gets more than an equal share because of it.
+    // An offline worker may be back in a moment, so no other worker gets more than an equal share.
     let cap = usize::from(count).div_ceil(loads.len());
     let gets = fill(&here, orphans.len(), cap);
     for (id, more) in &gets {
@@ -177,7 +174,7 @@ pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerI
     let all_shared: usize = loads.values().sum::<usize>() + leaving.len() + left;
     let shares = shares(&loads, all_shared);
     let share_of = |id: &WorkerId| shares.get(id).copied().unwrap_or(0);
-    // Take the last ones of a worker that has too many, so that the rest are neighbours.
+    // Take the surplus from the end, so that the worker's remaining slots stay contiguous.
     let mut moving = leaving;
     for (id, slots) in &had {
         let surplus = loads.get(id).copied().unwrap_or(0).saturating_sub(share_of(id));
@@ -194,27 +191,26 @@ pub fn plan(count: u16, owned: &BTreeMap<u16, Owned>, servers: &BTreeMap<WorkerI
     }
 }
 
-/// What a leader remembers of moves. A new one knows nothing: it gives everybody a full term, and begins with a batch.
+/// The leader's rebalancing state. A new leader starts empty: it gives every worker a full lease term, and may send a batch at once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Moves {
-    /// Since when it looks, by its monotonic clock.
+    /// When this leader began tracking, by its monotonic clock.
     since: Option<u64>,
-    /// When anything was granted last.
     granted_at: Option<u64>,
-    /// When slots that lack entries were granted again last.
+    /// When incomplete slots were last regranted.
     mended_at: Option<u64>,
-    /// When a planned batch was proposed last.
+    /// When a rebalancing batch was last proposed.
     batch_at: Option<u64>,
     /// Since when a batch waits for sessions.
     waits_since: Option<u64>,
     /// Open sessions that were refused because of moved slots, and how often.
     refused: BTreeMap<SessionId, u32>,
-    /// In tests there may be fewer.
+    /// Overrides the number of slots in tests.
     count: Option<u16>,
 }
 
 impl Moves {
-    /// Forgets all: another term begins.
+    /// Resets the state for a new term.
     pub fn begin(&mut self, now_ms: u64) {
         *self = Self {
             since: Some(now_ms),
@@ -223,7 +219,7 @@ impl Moves {
         };
     }
 
-    /// Grants only so many slots, and never says that owners are lacking: simulations want the backups that begin without them, too.
+    /// Limits the number of slots, and makes `lacks_owners` return false. Simulations also need backups that begin without owners.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_count(&mut self, count: u16) {
         self.count = Some(count);
@@ -253,7 +249,7 @@ impl Moves {
         })
     }
 
-    /// The plan for the present state, without regard to what planned moves wait for.
+    /// The plan for the current state, ignoring the delays of rebalancing.
     pub fn plan(&self, state: &State, presence: &Presence, now_ms: u64) -> Plan {
         let ids = state.workers().iter().map(|(id, _)| *id);
         let mut servers: BTreeMap<WorkerId, Server> = ids
@@ -271,7 +267,7 @@ impl Moves {
         let rows = state.slots().iter().map(|(slot, row)| {
             let owned = Owned {
                 worker: row.worker,
-                // A slot that lacks entries goes back to its owner, and starts empty.
+                // An incomplete slot is regranted to its owner, and starts empty.
                 is_live: lives.get(&row.worker) == Some(&Some(row.life)) && !(row.lacks && mends),
             };
             (*slot, owned)
@@ -279,8 +275,7 @@ impl Moves {
         plan(self.count.unwrap_or(SLOTS), &rows.collect(), &servers)
     }
 
-    /// Whether some slots have no owner that answers now. That happens in the first seconds of a cluster, and after all
-    /// machines were off. If no worker serves, nothing is missing.
+    /// Whether some slots have no live owner, as in a cluster's first seconds or after all hosts were off. False if no worker can own slots.
     pub fn lacks_owners(&self, state: &State, presence: &Presence, now_ms: u64) -> bool {
         if self.count.is_some() {
             return false;
@@ -353,12 +348,12 @@ impl Moves {
     }
 }
 
-/// Whoever does not reach the stores of all claimed vaults is to have no slots, unless nobody does who may have some.
+/// Treats workers that do not reach all claimed vaults as drained, unless no eligible worker reaches them all.
 fn spare_who_reaches_less(state: &State, servers: &mut BTreeMap<WorkerId, Server>) {
     let claimed = state.vaults().iter();
     let claimed = claimed.filter(|(_, vault)| matches!(vault.state, VaultState::Ready(_)));
     let urls: BTreeSet<Vec<&str>> = claimed.map(|(id, _)| state.urls_of(*id).collect()).collect();
-    // Of several stores one is enough to read what the index needs.
+    // One store per vault is enough to read what the index needs.
     let reaches_less = |row: &Worker| !urls.iter().all(|urls| urls.iter().any(|url| reaches_store(row, url)));
     let less = state.workers().iter().filter(|(_, row)| reaches_less(row));
     let less: BTreeSet<WorkerId> = less.map(|(id, _)| *id).collect();
@@ -373,7 +368,7 @@ fn spare_who_reaches_less(state: &State, servers: &mut BTreeMap<WorkerId, Server
     }
 }
 
-/// Whether somebody that may serve has joined just now.
+/// Whether a worker joined within the last `settle_ms`.
 fn is_settling(state: &State, now: Time, settle_ms: i64) -> bool {
     let mut present = state.workers().values().filter(|row| !row.removed);
     present.any(|row| now.since(row.joined) < settle_ms)

@@ -1,14 +1,14 @@
-//! Decides when a cycle frees space in a vault, which jobs do its parts, and when its list counts. Pure.
+//! Schedules garbage collection: when a run begins in a vault, which jobs do its parts, and when its pack list is committed. Pure.
 //!
-//! A cycle begins a day after the last one if there may be something to free, and sooner if the store is nearly full. Where nothing ever goes, one begins each
-//! month. It moves the small packs of daily backups together, so that restores stay fast. The log says which parts are due, and the leader queues a job for each.
-//! `state/sweeps.rs` has the steps.
+//! A run begins a day after the last one if there may be garbage, and sooner if the store is nearly full. Without deletions, a monthly
+//! run merges the small packs of daily backups, so that restores stay fast. The log says which parts are due, and the leader queues
+//! a job for each. `state/sweeps.rs` has the steps.
 //!
-//! ◆ The first cycle of a cluster waits until all coordinators and workers know lists of packs ([`unready`]). An index that knows none answers with packs
-//! that are about to be deleted. From then on, workers that know none get neither leases nor slots of the index.
+//! ◆ A cluster's first run waits until all coordinators and workers support pack lists ([`unready`]). An index without that support
+//! returns packs that are about to be deleted. From then on, workers without it get neither leases nor index slots.
 //!
-//! No safety rests on a time here. People have a day to stop a deletion, and indexes some seconds to read a list. A wrong clock shortens these times, and
-//! harms no data.
+//! Safety does not depend on any timeout here. Operators have a day to stop a deletion, and indexes some seconds to read a list.
+//! A wrong clock shortens these times, but damages no data.
 
 use std::collections::BTreeSet;
 
@@ -28,29 +28,27 @@ use crate::state::work::SweepJob;
 
 const HOUR: i64 = 3600 * 1000;
 const DAY: i64 = 24 * HOUR;
-/// People can stop a deletion for so long after the strike, milliseconds.
+/// Grace period in which an operator can stop the deletion of condemned packs, in milliseconds.
 pub const TIME_TO_STOP: i64 = DAY;
-/// The time between two cycles where each command is a node of its own, milliseconds. Backups of every night differ by minutes, and none is to be left out.
+/// Interval between runs on single-command nodes, in milliseconds. Nightly backups vary by minutes, and no night should be skipped.
 const NEARLY_DAY: i64 = 20 * HOUR;
-/// The time between two cycles that only move small packs together, milliseconds.
+/// Interval between runs that only merge small packs, in milliseconds.
 const MONTH: i64 = 30 * DAY;
-/// So many points of an item, on average, are worth such a cycle.
+/// The average number of points per item that justifies a merge-only run.
 const POINTS_TO_MERGE: u64 = 32;
-/// How long indexes have to read a list before it counts, milliseconds. One that has not read it answers sessions that open later with nothing, and these
-/// store again what is there.
+/// Time for indexes to read a pack list before it is committed, in milliseconds.
+/// An index that has not read it reports misses to later sessions, which then store duplicates.
 const TIME_TO_READ: i64 = 5000;
 /// The time between two attempts to delete in a store that stays full, milliseconds.
 const FULL_PAUSE: i64 = 60 * 1000;
-/// Marks for each worker: so one that is slow delays the others little.
+/// Mark jobs per worker, so that a slow worker delays the others little.
 const MARKS_A_WORKER: u32 = 4;
 const MARKS_MAX: u32 = 64;
-/// A cycle moves at most one of so many bytes of the vault, but always this much.
+/// A run moves at most 1/`MOVED_OF` of the vault's bytes, but may always move `MOVED_MIN`.
 const MOVED_OF: u64 = 100;
 const MOVED_MIN: u64 = 4 << 30;
 
-/// What frees space now, in all vaults. `now_ms` is the monotonic time.
-///
-/// Cost: a look at every vault.
+/// The garbage collection commands due in all vaults. `now_ms` is the monotonic time. The cost is linear in the vaults.
 pub fn due(state: &State, presence: &Presence, now: Time, now_ms: u64) -> Vec<Command> {
     let vaults = state.vaults().iter();
     let due = vaults.flat_map(|(id, _)| next_step(state, presence, *id, (now, now_ms)));
@@ -71,12 +69,12 @@ fn if_ready(state: &State, presence: &Presence, now_ms: u64, due: Vec<Command>) 
     }
 }
 
-/// Coordinators and workers that know no lists of packs, or have not said so yet, by name. The first cycle of a cluster waits for them.
+/// Names of the coordinators and workers that have not reported support for pack lists. A cluster's first run waits for them.
 pub fn unready(state: &State, presence: &Presence, now_ms: u64) -> Vec<String> {
     capabilities::unready(state, presence, Skills::FOR_LISTS, now_ms)
 }
 
-/// What frees space in a vault now: the next step of the cycle that runs, or the begin of another one.
+/// The next step of a vault's current run, or the start of a new run.
 fn next_step(state: &State, presence: &Presence, id: VaultId, (now, now_ms): (Time, u64)) -> Vec<Command> {
     let vault = state.vaults().get(&id);
     let is_ready = vault.is_some_and(|vault| matches!(vault.state, VaultState::Ready(_)));
@@ -114,7 +112,7 @@ fn go_on(
         return end(&fence.to_string());
     }
     if cycle.is_void {
-        // Whoever reads the names may still find points. If the cycle began anew before that, the next one would be void, too.
+        // A job that lists the objects may still find points. A run that began before that job ends would be void, too.
         let reads = [SweepPart::Alone, SweepPart::Names].into_iter().any(|part| {
             let job = state.open_part(vault, part).and_then(|job| state.jobs().get(&job));
             job.is_some_and(|job| job.running().is_some())
@@ -138,11 +136,11 @@ fn go_on(
     if let Some(failed) = failed.filter(|failed| !is_cancelled(failed) && !cycle.has_counted) {
         return end(&format!("job {} failed: {}", failed.job, failed.failure.message));
     }
-    // ◆ What counts is deleted, however often that fails: the next cycle needs all objects of `moved/`. Somebody who cancels a part wants a pause, but a
-    // command cancels only what an earlier one has left.
+    // ◆ Deletion by a committed list is retried however often it fails: the next run needs all objects of `moved/`.
+    // A user who cancels a part wants a pause, but a single-command node cancels only leftovers.
     let waits = |failed: &&FailedAt| !is_cancelled(failed) || !presence.is_of_one_command();
     if let Some(failed) = failed.filter(|failed| failed.failure.kind == failure::Kind::Full) {
-        // No job waits meanwhile, so that points which somebody gives up make room at once.
+        // Queue no delayed job, so that newly deleted points can free space at once.
         let has_more = state
             .given_up()
             .values()
@@ -165,8 +163,8 @@ fn go_on(
     parts.into_iter().map(queue).collect()
 }
 
-/// ◆ Whether a worker that knows no lists answers for slots of the index. One may have joined and got some while the first cycle was about to begin. The leader
-/// soon gives them to others.
+/// ◆ Whether a worker without support for pack lists serves index slots. It may have joined and got slots just before the first run.
+/// The leader soon reassigns them.
 fn is_answered_by_old(state: &State, presence: &Presence) -> bool {
     let old = state.workers().iter();
     let old = old.filter(|(id, _)| presence.is_outdated(state, **id));
@@ -178,7 +176,7 @@ fn is_answered_by_old(state: &State, presence: &Presence) -> bool {
             .any(|slot| old.contains(&(slot.worker, slot.life)))
 }
 
-/// Backups go first, unless somebody waits for the space.
+/// Backups go first, unless the store is full or a user requested the run.
 fn priority(spec: &SweepSpec) -> i32 {
     match spec.kind {
         _ if spec.is_urgent => 1,
@@ -187,14 +185,14 @@ fn priority(spec: &SweepSpec) -> i32 {
     }
 }
 
-/// Whether a cycle begins by itself in a vault where none runs.
+/// Whether an automatic run is due in a vault without a current run.
 fn is_due(state: &State, presence: &Presence, (id, row): (VaultId, &Sweep), (now, now_ms): (Time, u64)) -> bool {
-    // While nothing expires, nothing is deleted either: a person may find that a point has to be held.
+    // While expiry is stopped, nothing is deleted either: an operator may find that a point needs a legal hold.
     if row.is_paused || state.marks().expiry_stopped.is_some() || state.check_not_fenced(id).is_err() {
         return false;
     }
     let is_short = presence.rooms.is_short(id, refusals_since(row, (now, now_ms)));
-    // A list could not count now, and that store may have points that the log does not know.
+    // While a store needs a resync, no list can be committed, and that store may have points unknown to the log.
     if !is_short && state.store_in_doubt(id).is_some() {
         return false;
     }
@@ -214,13 +212,13 @@ fn is_due(state: &State, presence: &Presence, (id, row): (VaultId, &Sweep), (now
     now.since(ran) >= pause
 }
 
-/// Whether there may be many small packs that no cycle has moved together.
+/// Whether there may be many small packs that no run has merged.
 fn has_many_packs(state: &State, (id, row): (VaultId, &Sweep), now: Time) -> bool {
     let is_long_ago = row.ran.is_none_or(|ran| now.since(ran) >= MONTH);
     is_long_ago && state.points_in(id).all >= POINTS_TO_MERGE * state.items_in(id).max(1)
 }
 
-/// Whether the oldest strike has waited for people and for all sessions that opened before it.
+/// Whether the oldest condemned packs are deletable: their grace period is over, and all older write sessions have ended.
 fn can_go(state: &State, (id, row): (VaultId, &Sweep), now: Time) -> bool {
     row.strikes.first().is_some_and(|(entry, at)| {
         let oldest = state.writing_in(id).next();
@@ -229,7 +227,7 @@ fn can_go(state: &State, (id, row): (VaultId, &Sweep), now: Time) -> bool {
     })
 }
 
-/// From then on it counts that a store has refused data, by the monotonic clock: no cycle has freed anything since.
+/// The monotonic time from which refused writes count as a full store. No successful run has freed space since then.
 fn refusals_since(row: &Sweep, (now, now_ms): (Time, u64)) -> u64 {
     match row.ran.filter(|_| row.failures == 0) {
         Some(ran) => now_ms.saturating_sub(u64::try_from(now.since(ran)).unwrap_or(0)),
@@ -237,7 +235,7 @@ fn refusals_since(row: &Sweep, (now, now_ms): (Time, u64)) -> u64 {
     }
 }
 
-/// How a cycle of a vault goes that begins now. `now_ms` is the monotonic time.
+/// The parameters of a run that begins now. `now_ms` is the monotonic time.
 pub fn spec(
     state: &State,
     presence: &Presence,
@@ -256,7 +254,7 @@ pub fn spec(
     let stored = row.list.as_ref().map_or(0, |list| list.said.stored);
     let is_full = presence.rooms.is_full(vault, refusals_since(row, (now, now_ms)));
     let is_urgent = kind != SweepKind::Dry && is_full;
-    // Several workers tell each other by papers in the store, and a full one has no room for them.
+    // Workers exchange step results through the store, and a full store has no space for them.
     let is_shared = workers > 1 && !is_full;
     SweepSpec {
         kind,
@@ -281,12 +279,12 @@ pub fn spec(
         },
         moves_max: (stored / MOVED_OF).max(MOVED_MIN),
         is_urgent,
-        // Marks of an earlier cycle count what was given up since as needed.
+        // Marks of an earlier run would treat points deleted since then as needed.
         reuses_marks: row.marks.is_some() && state.given_up_in(vault) == 0,
     }
 }
 
-/// The first session that may have begun after that time. Large clusters forget jobs after some days, but not when cycles began.
+/// The first session that may have begun after `time`. Large clusters prune jobs after some days, but keep the start times of runs.
 fn first_young(state: &State, row: &Sweep, time: Time) -> u64 {
     let attempts = state.jobs().values().flat_map(|job| &job.attempts);
     let sessions = attempts.map(|attempt| (attempt.session.0, attempt.started));

@@ -5,14 +5,14 @@ use super::inventory::SETTLED_MS;
 use super::presence::{BEAT_MS, LEASE_MS, SILENT_MS};
 use super::slots::{BATCH_MS, GRANT_MS, SETTLE_MS};
 
-/// The times of a leader, milliseconds. Workers learn from the leader which of them they have to keep.
+/// The leader's timeouts and intervals, in milliseconds. The leader sends workers the ones that apply to them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// How long a lease lasts: `LEASE_MS`.
     pub lease_ms: u64,
-    /// How often a worker beats: `BEAT_MS`.
+    /// The heartbeat interval: `BEAT_MS`.
     pub beat_ms: u64,
-    /// After how much silence a worker gets no new leases: `SILENT_MS`.
+    /// Time without a heartbeat after which a worker gets no new leases: `SILENT_MS`.
     pub silent_ms: u64,
     /// The time between two grants of slots: `GRANT_MS`.
     pub grant_ms: u64,
@@ -20,9 +20,9 @@ pub struct Timing {
     pub batch_ms: u64,
     /// How long the first grants wait for more workers: `SETTLE_MS`.
     pub settle_ms: i64,
-    /// How long backups wait after the last grant, until the owners have heard of it: `HEARD_MS`.
+    /// How long backups wait after the last grant, so that the owners learn of it: `HEARD_MS`.
     pub heard_ms: u64,
-    /// How long after its beginning a leader takes it for granted that all workers have told of their machines: `SETTLED_MS`.
+    /// How long a new leader waits for all workers to report their VMs: `SETTLED_MS`.
     pub machines_ms: u64,
 }
 
@@ -44,9 +44,9 @@ impl Default for Timing {
 impl Timing {
     /// The same times, each divided by `times`: for tests that wait for a lease to end. They keep their proportions, so the same rules hold.
     ///
-    /// Not for production: a new leader needs up to five seconds, and shorter leases end before it is there.
+    /// Not for production: an election takes up to five seconds, and shorter leases expire during it.
     pub fn faster(times: u32) -> Self {
-        // Processes take as long to start as always. But where a test starts several, they come within a second.
+        // Process startup does not get faster. But the processes that a test starts come up within a second of each other.
         let half = times.clamp(1, 2);
         let (whole, times) = (Self::default(), u64::from(times.max(1)));
         Self {

@@ -1,8 +1,8 @@
 //! Decides which messages to send now. Pure.
 //!
-//! One message covers everything with the same cause. It waits a minute for more, and the next message of that cause waits five minutes. So
-//! a store that is away gives one message, and not one for each item. The state remembers a reported problem until it ends, and a lasting
-//! problem is reported again after a day at the earliest. A failed restore or verify is a single event, and each is reported once.
+//! One message covers all events with the same cause. It waits a minute for more, and the next message of that cause waits five minutes.
+//! So an offline store gives one message, not one per item. The state remembers a reported problem until it ends, and a lasting problem
+//! is reported again after a day at the earliest. A failed restore or verify is a single event, and is reported once.
 
 use std::collections::BTreeMap;
 
@@ -25,27 +25,27 @@ use crate::view::compliance::{Board, ItemState, count};
 use crate::view::convert::item_of;
 use crate::view::verdict::{self, verdict};
 
-/// How long the first of several things waits for others, milliseconds.
+/// How long the first event waits for others to be grouped with it, in milliseconds.
 pub(crate) const GROUP_MS: i64 = 60 * 1000;
-/// How long after a message the next one of its cause comes at the earliest, milliseconds: jobs of one night fail one after another.
+/// Minimum interval between messages of one cause, in milliseconds. The jobs of one night fail one after another.
 pub(crate) const QUIET_MS: i64 = 5 * 60 * 1000;
-/// How long after an item's failure was told another one of it is told, milliseconds, if it did not recover meanwhile.
+/// Minimum interval between reports of an item that keeps failing, in milliseconds.
 pub(crate) const REPEAT_MS: i64 = 24 * 3600 * 1000;
-/// Changes of what is remembered that one entry has; what is more comes with the next message. Each has about 30 bytes.
+/// Maximum updates of reported problems per log entry, about 30 bytes each. The rest come with the next message.
 const TOLD_MAX: usize = 6000;
-/// Bytes of one entry's messages: where many channels are told of much, each names fewer things.
+/// Size budget for the messages of one log entry. With many channels and events, each message names fewer events.
 const MESSAGES_BYTES_MAX: usize = 600 << 10;
 // An entry that is too large would be refused again and again, and nobody would get a message.
 const _: () = assert!(TOLD_MAX * 40 + MESSAGES_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(TOLD_MAX <= BATCH_MAX);
-/// Things that are forgotten by one entry.
+/// Maximum stale problems dropped per log entry.
 const GONE_MAX: usize = 1000;
-/// Bytes of a note or message beside its texts, at most.
+/// Maximum overhead of a note or message beyond its texts.
 const NOTE_BYTES: usize = 64;
-/// Jobs that a digest counts: a day of a full cluster. It holds the state meanwhile.
+/// Maximum jobs that a digest counts while it holds the state lock: a day of a full cluster.
 const JOBS_MAX: usize = 200_000;
 
-/// The moments of a digest, counted from `anchor`.
+/// Compiles a digest's schedule. Intervals count from `anchor`.
 pub fn compile(digest: &DigestSpec, anchor: Time) -> Result<Compiled, CalendarError> {
     let schedule: Schedule = digest.schedule.parse()?;
     let calendar = Calendar {
@@ -57,7 +57,7 @@ pub fn compile(digest: &DigestSpec, anchor: Time) -> Result<Compiled, CalendarEr
     calendar.compile(anchor.timestamp())
 }
 
-/// When digests are due, ready to be asked.
+/// The compiled digest schedules, by channel.
 #[derive(Debug, Clone, Default)]
 pub struct Digests(BTreeMap<String, (u64, Option<Compiled>)>);
 
@@ -70,7 +70,7 @@ impl Digests {
             }
             let compiled = channel.spec.digest.as_ref().and_then(|digest| {
                 let compiled = compile(digest, channel.since);
-                // This was checked when somebody set it. But a newer time zone database may lack the zone.
+                // The schedule was validated when set, but a newer time zone database may lack the zone.
                 compiled
                     .inspect_err(|error| tracing::error!(channel = %name, %error, "cannot use the time of a digest"))
                     .ok()
@@ -79,7 +79,7 @@ impl Digests {
         }
     }
 
-    /// The moment of the digest that is due: the newest that has passed, however many were missed.
+    /// The scheduled time of the digest that is due. If several were missed, only the newest is due.
     fn due(&self, name: &str, channel: &Channel, now: Time) -> Option<Time> {
         let (_, compiled) = self.0.get(name)?;
         let newest = Time::from(compiled.as_ref()?.newest_at(now.timestamp())?);
@@ -88,18 +88,18 @@ impl Digests {
 }
 
 struct Found {
-    /// Since when: from then on others are waited for.
+    /// The start of the grouping delay.
     since: Time,
-    /// None: it concerns all vaults.
+    /// None if the event concerns all vaults.
     vault: Option<VaultId>,
     note: Note,
     told: Vec<(ToldOf, Option<Told>)>,
-    /// As what a message counts it: only jobs that are no backups.
+    /// The counter under which a message tallies this event. Backups have none.
     counted: Option<&'static str>,
 }
 
 impl Found {
-    /// Of what is so since the time of its note.
+    /// An event whose grouping delay starts at its note's time.
     fn new(vault: impl Into<Option<VaultId>>, note: Note, told: Vec<(ToldOf, Option<Told>)>) -> Self {
         Self {
             since: note.since,
@@ -110,7 +110,7 @@ impl Found {
         }
     }
 
-    /// The same, for which nothing else is waited.
+    /// Skips the grouping delay.
     fn at_once(self) -> Self {
         Self {
             since: Time::default(),
@@ -119,9 +119,9 @@ impl Found {
     }
 }
 
-/// What is to be told now, if anything. `now` is the cluster's clock. Without `outages`, nothing is said of workers, coordinators and stores.
+/// The notifications due now, if any. `now` is the cluster's clock. Without `outages`, workers, coordinators and stores are not reported.
 ///
-/// Cost: a look at every item, as of a report, and at every job that ended within a day.
+/// Cost: scans every item, as a report does, and every job that ended within a day.
 pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Outages>, now: Time) -> Option<Telling> {
     if state.channels().is_empty() {
         return None;
@@ -129,7 +129,7 @@ pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Out
     let board = Board::new(state, plans, now);
     let mut found: BTreeMap<Cause, Vec<Found>> = BTreeMap::new();
     let mut take = |cause: Cause, thing: Found| found.entry(cause).or_default().push(thing);
-    // These come before the items. Whatever is cut off below has to be found again, and these would not be.
+    // Jobs come before items: events truncated below must be found again, and job events would not be.
     look_at_jobs(state, now, &mut take);
     for (id, item) in state.items().iter().filter(|(_, item)| item.protected) {
         look_at_item(state, &board, *id, item, now, &mut take);
@@ -191,7 +191,7 @@ pub fn due(state: &State, plans: &Plans, digests: &Digests, outages: Option<&Out
     (!is_nothing).then_some(telling)
 }
 
-/// Leaves notes out until a message has at most so many bytes; one stays.
+/// Drops notes until a message fits in `bytes`, but keeps at least one.
 fn fit(message: &mut Message, bytes: usize) {
     let size = |note: &Note| {
         let texts = [&note.name, &note.vault, &note.policy, &note.why, &note.hint];
@@ -209,7 +209,7 @@ fn fit(message: &mut Message, bytes: usize) {
     message.notes.truncate(kept);
 }
 
-/// What was told of things that are there no more: nobody waits for their recovery.
+/// Drops the reported problems of unprotected items and removed vaults, which need no recovery message.
 fn gone(state: &State) -> Vec<(ToldOf, Option<Told>)> {
     let is_protected = |id: &ItemId| state.items().get(id).is_some_and(|item| item.protected);
     let told = state.told().iter().map(|(of, _)| *of);
@@ -221,7 +221,7 @@ fn gone(state: &State) -> Vec<(ToldOf, Option<Told>)> {
     gone.take(GONE_MAX).map(|of| (of, None)).collect()
 }
 
-/// Reports each outage once, and its end. Returns what is to be forgotten without a message.
+/// Reports each outage once, and its end. Returns the records to drop without a message.
 fn look_at_outages(
     state: &State,
     outages: &Outages,
@@ -233,7 +233,8 @@ fn look_at_outages(
         _ => None,
     };
     let untold = outages.0.iter().filter(|(of, _)| !state.told().contains(of));
-    // Failures of jobs do not hurry it, because a new leader has not heard of anybody yet. Other outages do: a site loses its store before its workers count as silent.
+    // Job failures do not shorten the delay, because a new leader has no heartbeats yet.
+    // Other outages do: a site loses its store before its workers count as offline.
     let is_due = untold.clone().any(|(_, note)| now.since(note.since) >= GROUP_MS);
     for (of, note) in untold {
         if is_due && now.since(note.since) >= GROUP_MS / 4 {
@@ -256,15 +257,14 @@ fn look_at_outages(
     gone
 }
 
-/// Restores and verifies that failed for good. Nothing is remembered of each; every moment is looked at once: from a minute before the last message of
-/// failures up to a minute ago. An entry that ends a job has the time at which it was proposed, and may be applied after a decision that knows a later
-/// one, but not by a minute.
+/// Finds restores and verifies that failed for good. No per-job record is kept. Instead, each time range is scanned once: from a minute
+/// before the last failure message up to a minute ago. A job's end has its proposal time, and may be applied less than a minute late.
 ///
-/// Catalogues are left out, since the cluster makes them again, and claims, since who makes a vault waits for its claim.
+/// Catalogue jobs are skipped because the cluster repeats them. Claim jobs are skipped because the vault's creator waits for them.
 fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, Found)) {
     let told = state.told().get(&ToldOf::Cause(Cause::Failure));
     let told = told.map(|told| told.at.plus(-GROUP_MS));
-    // Failures before anybody wanted messages are not news.
+    // Ignore failures from before the first channel existed.
     let heard = state.channels().iter().map(|(_, channel)| channel.since).min();
     let from = told.max(heard).unwrap_or(now).max(now.plus(-REPEAT_MS));
     let until = now.plus(-GROUP_MS);
@@ -277,7 +277,6 @@ fn look_at_jobs(state: &State, now: Time, take: &mut impl FnMut(Cause, Found)) {
             Some(Notice::VerifyFailed) => ("verify", VERIFIES_FAILED),
             None => continue,
         };
-        // Nobody waits for news about a vault that no longer exists.
         let Some(vault) = state.vaults().get(&job.spec.vault) else {
             continue;
         };
@@ -336,7 +335,7 @@ fn look_at_item(
         None if told_late.is_some() => ended.push(late),
         _ => {}
     }
-    // An item that still fails, or is still late after a failure, is not protected again.
+    // An item that still fails, or is still late after a failure, has not recovered.
     let is_well = item.failures == 0 && late_since.is_none();
     if !is_well || ended.is_empty() || board.item(state, id, item).is(ItemState::Damaged) {
         return;
@@ -360,7 +359,7 @@ fn look_at_item(
     take(Cause::Recovery, found);
 }
 
-/// Returns what is to be remembered without a message: that there is less damage than was told, so that new one is told.
+/// Reports a vault's damage and recovery. If damage has shrunk, returns a silent update, so that new damage is reported again.
 fn look_at_vault(
     state: &State,
     id: VaultId,
@@ -388,7 +387,7 @@ fn look_at_vault(
         ..vault_note(vault)
     };
     if harmed > 0 || verified.is_some() {
-        // A later job counts. What an earlier one reported may be what is left.
+        // Only a later job is news. The current result may be the remainder of what an earlier job reported.
         let is_new = told.is_none_or(|told| harmed > told.count || job > told.number);
         if is_new {
             let told = vec![(of, Some(Told::new(now, job, harmed)))];
@@ -448,7 +447,7 @@ fn late_note(state: &State, board: &Board<'_>, item: &Item, since: Time) -> Note
     }
 }
 
-/// A text as a message has it: one line, and not too long.
+/// Makes a text one line, and truncates it to `SENTENCE_MAX` bytes.
 pub(crate) fn sentence(text: &str) -> String {
     let mut line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     if line.len() > SENTENCE_MAX {
@@ -466,7 +465,7 @@ fn is_for(channel: &ChannelSpec, vault: VaultId) -> bool {
     channel.vaults.is_empty() || channel.vaults.contains(&vault)
 }
 
-/// The message of a cause to one channel, if it is for it.
+/// The message of a cause for one channel, if the channel subscribes to any of the events.
 fn message(cause: Cause, channel: &ChannelSpec, things: &[Found], now: Time) -> Option<Message> {
     if !channel.on.contains(&cause) {
         return None;
@@ -493,7 +492,7 @@ fn message(cause: Cause, channel: &ChannelSpec, things: &[Found], now: Time) -> 
     (!message.notes.is_empty()).then_some(message)
 }
 
-/// How everything stands that is a channel's, and what happened between its digest before and the moment `at` that this one is of.
+/// Builds a channel's digest: the status of its items, and the backups between the previous digest and `at`.
 fn digest(state: &State, board: &Board<'_>, channel: &Channel, at: Time, now: Time) -> Message {
     let spec = &channel.spec;
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
@@ -562,7 +561,7 @@ fn digest(state: &State, board: &Board<'_>, channel: &Channel, at: Time, now: Ti
         ("bytes stored", stored),
         ("points harmed", harmed),
     ];
-    // The verdict is a count, too: coordinators of earlier versions know no other field.
+    // The verdict is encoded as a count, because older coordinators know no other field.
     let vaults = state.vaults().iter().map(|(id, _)| *id).filter(|id| is_for(spec, *id));
     let state = verdict(state, vaults, &by_state).state;
     let of_verdict = [(verdict::NOT_SAFE, 1), (verdict::DAMAGED, 1)]

@@ -17,11 +17,11 @@ use super::text;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// TLS from the first byte.
+    /// Implicit TLS.
     Tls,
-    /// TLS after STARTTLS; without it nothing is sent.
+    /// Mandatory STARTTLS.
     StartTls,
-    /// No TLS: for a server on the same machine or network, never with a password.
+    /// No TLS, for a server on the same host or network. Never used with a password.
     Plain,
 }
 
@@ -30,7 +30,7 @@ pub struct Server {
     pub way: Way,
     pub host: String,
     pub port: u16,
-    /// As whom; none: as nobody.
+    /// None disables authentication.
     pub user: Option<String>,
 }
 
@@ -40,7 +40,6 @@ pub enum ServerError {
     Form,
     #[error("must not contain a password; give the password in a file")]
     Password,
-    /// A user, and no TLS.
     #[error("names a user, so it needs TLS: use smtps://, or smtp:// for STARTTLS")]
     UserWithoutTls,
 }
@@ -84,7 +83,7 @@ fn mailbox(text: &str) -> Result<Mailbox, NotTaken> {
         .map_err(|error| NotTaken::new(format!("{text} is not a mail address: {error}"), true))
 }
 
-/// Whether a text is an address of mail, with or without a name.
+/// Whether a text is a mail address, with or without a display name.
 pub fn is_address(text: &str) -> bool {
     text.parse::<Mailbox>().is_ok()
 }
@@ -99,7 +98,7 @@ fn compose(to: &[String], from: &str, letter: &Letter) -> Result<lettre::Message
         .subject(subject)
         .message_id(Some(format!("<tresor.{}.{}@{domain}>", letter.id, letter.head.channel)))
         .raw_header(header("X-Tresor-Id", &letter.id))
-        // This keeps automatic replies away.
+        // Suppresses automatic replies.
         .raw_header(header("Auto-Submitted", "auto-generated"))
         .header(ContentType::TEXT_PLAIN);
     for to in to {
@@ -120,15 +119,14 @@ fn header(name: &'static str, value: &str) -> HeaderValue {
     HeaderValue::new(HeaderName::new_from_ascii_str(name), value.to_owned())
 }
 
-/// The name in the greeting to a server (RFC 5321, section 4.1.4): this host's full name, or the address from which it
-/// reaches the server. Many relays refuse a greeting without either.
+/// The EHLO name (RFC 5321, section 4.1.4): this host's FQDN, or else its source address. Many relays refuse anything else.
 fn greeting(host: &str, address: Option<IpAddr>) -> ClientId {
     let is_label = |label: &str| {
         let is_plain = label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
         (1..=63).contains(&label.len()) && is_plain && !label.starts_with('-') && !label.ends_with('-')
     };
     let is_name = host.contains('.') && host.split('.').all(is_label) && host.parse::<Ipv4Addr>().is_err();
-    // Every machine knows itself by this name.
+    // These names are not unique to this host.
     let is_anybody = host.starts_with("localhost.") || host.ends_with(".localdomain");
     match address.map(|address| address.to_canonical()) {
         _ if is_name && !is_anybody => ClientId::Domain(host.to_owned()),
@@ -138,7 +136,7 @@ fn greeting(host: &str, address: Option<IpAddr>) -> ClientId {
     }
 }
 
-/// The address of this host towards a server: what the system would send from. Nothing is sent.
+/// The source address that the system would use towards a server. No packet is sent to the server.
 async fn own_address(server: &Server) -> Option<IpAddr> {
     let mut found = tokio::net::lookup_host((server.host.as_str(), server.port))
         .await
@@ -153,7 +151,7 @@ async fn own_address(server: &Server) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// Sends it: what the server answered.
+/// Sends a mail, and returns the server's response.
 pub(super) async fn send(
     to: &[String],
     from: &str,

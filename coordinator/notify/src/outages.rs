@@ -1,4 +1,4 @@
-//! Finds workers, coordinators and stores that are lost. Pure, apart from remembering since when.
+//! Detects outages of workers, coordinators and stores. Pure, apart from remembering when each began.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,11 @@ use crate::state::channels::{Note, Thing, ToldOf};
 use crate::state::entry::Time;
 use crate::view::{convert, verdict};
 
-/// What is lost now.
 #[derive(Debug, Clone, Default)]
 pub struct Outages(pub(super) BTreeMap<ToldOf, Note>);
 
 impl Outages {
-    /// Looks again. An outage keeps the time at which this leader first saw it, so a restart that takes seconds sends no message.
+    /// Recomputes the outages. Each keeps the time at which this leader first saw it, so a restart that takes seconds sends no message.
     pub fn refresh(&mut self, state: &State, presence: &Presence, silent: &[MemberId], (now, now_ms): (Time, u64)) {
         let before = std::mem::take(&mut self.0);
         let mut add = |of: ToldOf, note: Note| {
@@ -64,7 +63,7 @@ impl Outages {
     }
 }
 
-/// The note that a reported outage has ended. None: the thing was removed, and nobody waits for it.
+/// The note that a reported outage has ended. None if the worker, coordinator or store was removed.
 pub(super) fn ended(state: &State, of: ToldOf, since: Time) -> Option<Note> {
     let (thing, name, vault) = match of {
         ToldOf::Worker(id) => (

@@ -1,4 +1,4 @@
-//! A channel's receiver with its secrets, encrypted for the log. No text contains them.
+//! A channel's receiver and its secrets, encrypted for the log. No message or error contains the secrets.
 
 use std::fmt;
 
@@ -7,15 +7,15 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::security::{ClusterKey, Purpose, WrapError};
 
-/// What only the sender of a channel's messages needs. Most of it is secret.
+/// The settings that only the sender needs. Most are secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct Secret {
     /// The URL of a webhook, which mostly holds a token; empty for mail.
     pub url: String,
     /// The password of a mail server, or the key that signs bodies; may be empty.
     pub secret: String,
-    /// The address of the console, to which messages link: `https://backup.example.org`; empty: they have no links. It stands after the others, and is missing
-    /// in what earlier versions have written. They skip it.
+    /// The console's address for links, such as `https://backup.example.org`. Empty disables links.
+    /// It is encoded after the other fields. Older versions do not write it, and skip it when reading.
     #[serde(skip)]
     pub console: String,
 }
@@ -45,7 +45,7 @@ impl Secret {
         Ok(secret)
     }
 
-    /// A text of somebody else without anything of this: a receiver may repeat what it was asked.
+    /// Removes these secrets from a foreign text, because a receiver may echo the request.
     pub(crate) fn redact(&self, text: &str) -> String {
         let mut parts = Vec::new();
         if let Ok(url) = url::Url::parse(&self.url) {
@@ -58,15 +58,15 @@ impl Secret {
             ];
             let raw = segments.iter().copied().chain(whole);
             parts.extend(raw.map(str::to_owned));
-            // The receiver sees them in this form: each value of the query, and everything without percent codes.
+            // Also redact the forms that the receiver sees: each query value, and everything percent-decoded.
             parts.extend(url.query_pairs().map(|(_, value)| value.into_owned()));
             let decoded: Vec<String> = parts.iter().flat_map(|piece| decoded(piece)).collect();
             parts.extend(decoded);
-            // A path with a few letters is a word and not a token.
+            // A short path segment is a word, not a token.
             parts.retain(|piece| piece.len() >= 6);
         }
         parts.extend([self.url.clone(), self.secret.clone()]);
-        // The longest first, so that a part does not hide the rest.
+        // Longest first, so that redacting a substring does not prevent the longer match.
         parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
         let mut text = text.to_owned();
         for part in parts.iter().filter(|part| !part.is_empty()) {
@@ -76,9 +76,9 @@ impl Secret {
     }
 }
 
-/// A piece of a URL without percent signs, where it has some.
+/// Percent-decodes part of a URL. None if that changes nothing.
 fn decoded(piece: &str) -> Option<String> {
-    // This crate's only decoder for URLs reads forms, and there a plus sign is a blank.
+    // The `url` crate only decodes forms, where a plus sign means a space.
     let form = format!("x={}", piece.replace('+', "%2B").replace('&', "%26"));
     let (_, value) = url::form_urlencoded::parse(form.as_bytes()).next()?;
     (value != piece).then(|| value.into_owned())

@@ -1,4 +1,4 @@
-//! Sends one message to one receiver. The result is a text for people without any secret, whatever the receiver said.
+//! Sends one message to one receiver. The result is a readable text with all secrets redacted.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use crate::state::channels::{ChannelSpec, Message, Target};
 
 pub(crate) const CONNECT_TIME: Duration = Duration::from_secs(10);
 pub(crate) const WHOLE_TIME: Duration = Duration::from_secs(30);
-/// Bytes of an answer that are read: enough for its words.
+/// Maximum bytes read from a response, enough for its error text.
 const ANSWER_BYTES_MAX: usize = 1024;
-/// Characters of an answer that are shown.
+/// Maximum characters shown from a response.
 const ANSWER_CHARS_MAX: usize = 200;
-/// By which the receiver knows a message that comes twice.
+/// Lets the receiver detect duplicates.
 const ID_HEADER: &str = "X-Tresor-Id";
 const EVENT_HEADER: &str = "X-Tresor-Event";
 /// HMAC-SHA256 of the body, under the channel's key.
@@ -28,9 +28,9 @@ const SIGNATURE_HEADER: &str = "X-Tresor-Signature";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct NotTaken {
-    /// In words, without secrets.
+    /// The reason, with secrets redacted.
     pub why: String,
-    /// The receiver understood and refused: it will again.
+    /// The receiver rejected the message permanently.
     pub(crate) is_refusal: bool,
 }
 
@@ -48,7 +48,7 @@ impl NotTaken {
 #[derive(Debug, Clone)]
 pub struct Letter {
     pub head: Letterhead,
-    /// By which the receiver knows it again.
+    /// Lets the receiver detect duplicates.
     pub id: String,
     pub message: Message,
     pub is_test: bool,
@@ -67,7 +67,7 @@ impl Letter {
     }
 }
 
-/// Sends it: what the other side answered. Ends within `WHOLE_TIME`.
+/// Sends a message, and returns the receiver's response. Ends within `WHOLE_TIME`.
 pub async fn send(channel: &ChannelSpec, secret: &Secret, letter: &Letter) -> Result<String, NotTaken> {
     let sent = async {
         match &channel.target {
@@ -105,8 +105,7 @@ pub(crate) fn signature(key: &str, body: &[u8]) -> String {
 async fn post(secret: &Secret, letter: &Letter, body: Vec<u8>, is_signed: bool) -> Result<String, NotTaken> {
     // reqwest's errors contain the URL, and ours is secret.
     let unclear = |error: reqwest::Error| NotTaken::unclear(chain(&error.without_url()));
-    // Make a new client for each message. Messages are rare, and the machine's certificates may change. Do not follow
-    // redirects, because they could lead a token anywhere.
+    // One client per message: messages are rare, and the host's certificates may change. Redirects are off, as they could leak a token.
     let client = reqwest::Client::builder()
         .connect_timeout(CONNECT_TIME)
         .timeout(WHOLE_TIME)
@@ -131,7 +130,7 @@ async fn post(secret: &Secret, letter: &Letter, body: Vec<u8>, is_signed: bool) 
         words.extend_from_slice(&piece);
     }
     words.truncate(ANSWER_BYTES_MAX);
-    // Do this before cutting the text, because half a token is not recognised.
+    // Redact before truncating, because half a token would not be recognised.
     let words = secret.redact(&String::from_utf8_lossy(&words));
     let words: String = words.chars().take(ANSWER_CHARS_MAX).collect();
     let said = match words.trim() {
@@ -144,7 +143,7 @@ async fn post(secret: &Secret, letter: &Letter, body: Vec<u8>, is_signed: bool) 
     if status.is_redirection() {
         return Err(NotTaken::new(format!("{said}; Tresor does not follow redirects"), true));
     }
-    // 408 and 429 ask for patience, like the codes 5xx.
+    // 408, 425 and 429 are retryable, like 5xx.
     let is_patience = matches!(status.as_u16(), 408 | 425 | 429);
     Err(NotTaken::new(said, status.is_client_error() && !is_patience))
 }

@@ -1,5 +1,5 @@
-//! What a leader does all the time: it decides about messages, proposes them, sends them, and proposes the results. It
-//! waits only for receivers. Each channel sends one message at a time.
+//! The leader's notification loop: it decides on messages, proposes them, sends them, and proposes the results.
+//! It waits only for receivers. Each channel sends one message at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,16 +26,16 @@ use crate::state::conditions::CONDITIONS_FORM;
 use crate::state::entry::{Actor, Time};
 
 const EVERY: Duration = Duration::from_secs(5);
-/// A look may have this share of the time at most, as one part in so many: it holds the state.
+/// A scan holds the state lock, so it may use at most 1/`SHARE` of the time.
 const SHARE: u32 = 20;
-/// How long after attempts in a row that were not taken a channel is tried again, milliseconds.
+/// A channel's backoff after consecutive failed attempts, in milliseconds.
 const BACKOFF_MS: [i64; 6] = [30_000, 60_000, 120_000, 300_000, 900_000, 3_600_000];
-/// How old a message becomes that nobody takes, milliseconds: who looks after a day finds it in `tresor status`.
+/// How long an undelivered message is kept, in milliseconds. After a day, the operator finds the problem in `tresor status`.
 pub(crate) const KEPT_MS: i64 = 24 * 3600 * 1000;
-/// Attempts of a message that its receiver refuses each time: others that wait may be taken.
+/// Maximum attempts of a message that the receiver rejects. It is then dropped, because later messages may be accepted.
 const REFUSED_MAX: u32 = 3;
 
-/// What to note after an attempt to send a message. `refused` is how often the receiver refused it before. Pure.
+/// The outcome to log after a delivery attempt. `refused` is how often the receiver rejected the message before. Pure.
 pub fn outcome(sent: Result<(), NotTaken>, channel: &Channel, parcel: &Parcel, refused: u32, now: Time) -> SendOutcome {
     let Err(NotTaken { why: error, is_refusal }) = sent else {
         return SendOutcome::Taken;
@@ -44,7 +44,7 @@ pub fn outcome(sent: Result<(), NotTaken>, channel: &Channel, parcel: &Parcel, r
     let pause = BACKOFF_MS[failed.min(BACKOFF_MS.len() - 1)];
     let next = now.plus(pause);
     if now.since(parcel.message.at) >= KEPT_MS {
-        // Other messages may be as old. With a pause for each, they would outlive their time by days.
+        // Other messages may be as old. With a backoff for each, they would outlive `KEPT_MS` by days.
         return SendOutcome::Lost { error, next: now };
     }
     match is_refusal && refused + 1 >= REFUSED_MAX {
@@ -75,7 +75,7 @@ struct Due {
     refused: u32,
 }
 
-/// The oldest message of each channel that may be tried and has none under way.
+/// The oldest message of each channel that is not backing off and has no delivery in progress.
 fn to_send(state: &State, under_way: &BTreeSet<String>, refused: &BTreeMap<u64, u32>, now: Time) -> Vec<Due> {
     let mut seen = under_way.clone();
     let mut all = Vec::new();
@@ -105,7 +105,7 @@ struct Attempt {
     is_refusal: bool,
 }
 
-/// What each attempt to send needs, too. Cheap to clone.
+/// The context that each delivery attempt needs. Cheap to clone.
 #[derive(Clone)]
 struct Means {
     handle: Handle,
@@ -113,7 +113,7 @@ struct Means {
     key: Arc<ClusterKey>,
 }
 
-/// Decides and sends, in one task of a coordinator.
+/// The coordinator's task that decides on notifications and sends them.
 pub struct Teller {
     means: Means,
     plans: Plans,
@@ -121,13 +121,13 @@ pub struct Teller {
     outages: Outages,
     presence: Arc<Mutex<Presence>>,
     under_way: BTreeSet<String>,
-    /// How often messages that wait were refused. The next leader counts anew, and so gives them another chance.
+    /// How often each queued message was rejected. A new leader starts from zero, which gives the messages another chance.
     refused: BTreeMap<u64, u32>,
     attempts: JoinSet<Attempt>,
 }
 
 impl Teller {
-    /// Tells what the state of a node says; `key` opens the secrets of channels.
+    /// `key` decrypts the secrets of channels.
     pub fn new(handle: Handle, clock: Arc<dyn Clock>, key: Arc<ClusterKey>, presence: Arc<Mutex<Presence>>) -> Self {
         Self {
             means: Means { handle, clock, key },
@@ -141,7 +141,7 @@ impl Teller {
         }
     }
 
-    /// Tells while this coordinator leads, until `stop`.
+    /// Sends notifications while this coordinator leads, until `stop`.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut pause = EVERY;
         loop {
@@ -157,22 +157,22 @@ impl Teller {
                 }
                 Some(attempt) = self.attempts.join_next() => {
                     self.note(attempt).await;
-                    // The messages behind it need not wait for the next look.
+                    // The next messages need not wait for the next scan.
                     self.begin();
                 }
-                // Leave the messages that are on their way. The next leader sends them again with the same number.
+                // Abandon deliveries in progress. The next leader resends them with the same id.
                 () = stop.cancelled() => return,
             }
         }
     }
 
-    /// Decides and proposes; then sends. Returns for how long it held the state.
+    /// Decides, proposes, and starts deliveries. Returns how long it held the state lock.
     async fn look(&mut self) -> Duration {
         let has_channels = self.means.handle.read(|state| !state.channels().is_empty());
         if !has_channels {
             return Duration::ZERO;
         }
-        // By then, everything that the leader before reported is applied.
+        // After the barrier, everything that the previous leader reported is applied.
         if self.means.handle.barrier().await.is_err() {
             return Duration::ZERO;
         }
@@ -184,7 +184,7 @@ impl Teller {
             let telling = means.handle.read(|state| {
                 plans.refresh(state);
                 digests.refresh(state);
-                // While a person is asked about the clock, believe only the stamps. No item is late because a clock stepped.
+                // While a clock step is unconfirmed, trust only the log's timestamps, so that the step makes no item late.
                 due(state, &plans, &digests, outages.as_ref(), means.clock.now(state))
             });
             (telling, plans, digests, began.elapsed())
@@ -211,7 +211,7 @@ impl Teller {
         held
     }
 
-    /// None while the log cannot have a message about them, because a coordinator has an older version.
+    /// The current outages. None while an older coordinator keeps the log version too low for outage messages.
     async fn find_outages(&mut self) -> Option<Outages> {
         let Means { handle, clock, .. } = &self.means;
         let standing = handle.standing().await.ok()?;
@@ -250,7 +250,7 @@ impl Teller {
     async fn note(&mut self, attempt: Result<Attempt, tokio::task::JoinError>) {
         let Ok(attempt) = attempt else {
             tracing::error!("sending a notification panicked");
-            // It is unknown which channel it was. When nothing else runs, all of them are free again.
+            // The panicked task's channel is unknown. Once no delivery runs, all channels are free again.
             if self.attempts.is_empty() {
                 self.under_way.clear();
             }

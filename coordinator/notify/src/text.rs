@@ -1,4 +1,4 @@
-//! Words a message for people and programs. Pure. `docs/notifications.md` documents the body of a webhook.
+//! Formats a message for people and programs. Pure. `docs/notifications.md` documents the body of a webhook.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,13 +11,13 @@ use crate::state::channels::{Cause, MESSAGES_MAX, Message, Note, Thing};
 use crate::state::entry::Time;
 use crate::view::verdict::{DAMAGED, NOT_SAFE};
 
-/// The version of a webhook's body: another one where a field means something else.
+/// The version of the webhook body. Raise it when a field changes its meaning.
 pub(crate) const BODY_VERSION: u32 = 1;
-/// Longest text of a chat message, characters: beyond, Slack hides or cuts it.
+/// Maximum characters in a chat message. Slack collapses or truncates longer texts.
 const CHAT_MAX: usize = 3500;
-/// The name under which a message about failures counts restores, including those that it does not name.
+/// The counter of failed restores in a failure message, including restores that it does not name.
 pub(crate) const RESTORES_FAILED: &str = "restores failed";
-/// As what it counts verifies.
+/// The same for verifies.
 pub(crate) const VERIFIES_FAILED: &str = "verifies failed";
 pub(crate) const OUTAGES: &str = "outages";
 
@@ -29,7 +29,7 @@ pub struct Letterhead {
     pub channel: String,
     /// Time zones of policies, by the policies' names.
     pub(crate) zones: BTreeMap<String, String>,
-    /// The address of the console; empty: messages have no links.
+    /// The console's address. Empty disables links.
     pub console: String,
 }
 
@@ -41,7 +41,7 @@ impl Letterhead {
         }
     }
 
-    /// The address of a page of the console, if the channel has one. These addresses stay as they are in all versions.
+    /// The URL of a console page, if the channel has a console address. These URLs are stable across versions.
     fn page(&self, path: &str, fields: &[(&str, &str)]) -> Option<String> {
         let mut url = url::Url::parse(&self.console).ok()?;
         url.set_path(path);
@@ -51,7 +51,7 @@ impl Letterhead {
         Some(url.into())
     }
 
-    /// The page that tells more of a thing.
+    /// The console page with details about a note.
     fn page_of(&self, note: &Note) -> Option<String> {
         match note.thing {
             _ if is_of_job(note) => self.page("/job", &[("id", &note.job.to_string())]),
@@ -62,7 +62,7 @@ impl Letterhead {
         }
     }
 
-    /// A text about something, with its times as clocks in the zone of its policy show them.
+    /// Converts the times in a text to the time zone of the note's policy.
     fn local(&self, note: &Note, text: &str) -> String {
         self.zones
             .get(&note.policy)
@@ -70,7 +70,7 @@ impl Letterhead {
     }
 }
 
-/// The id by which a receiver knows a message that comes twice.
+/// The id by which a receiver detects duplicates.
 pub fn id(head: &Letterhead, number: u64) -> String {
     let short = head.cluster.get(..12).unwrap_or(&head.cluster);
     let max = MESSAGES_MAX as u64;
@@ -86,7 +86,6 @@ fn number(message: &Message, word: &str) -> u64 {
     found.map_or(0, |(_, count)| *count)
 }
 
-/// One line that says it all.
 pub(crate) fn title(message: &Message) -> String {
     let all = count(message);
     let only = message.notes.first().filter(|_| all == 1);
@@ -149,7 +148,7 @@ fn is_of_job(note: &Note) -> bool {
     note.job != 0 && (note.thing == Thing::Vault || note.count == 0)
 }
 
-/// The command that tells more.
+/// The CLI command that shows details about a note.
 pub fn look(note: &Note) -> String {
     match note.thing {
         _ if is_of_job(note) => format!("tresor job show {}", note.job),
@@ -159,7 +158,7 @@ pub fn look(note: &Note) -> String {
     }
 }
 
-/// The page with which to begin: that of the only thing, else the overview.
+/// The message's main link: the page of its only note, or else the overview.
 pub(crate) fn link(head: &Letterhead, message: &Message) -> Option<String> {
     match message.notes.as_slice() {
         [only] if count(message) == 1 && message.cause != Cause::Digest => head.page_of(only),
@@ -167,7 +166,7 @@ pub(crate) fn link(head: &Letterhead, message: &Message) -> Option<String> {
     }
 }
 
-/// The link and the body, as they stand below a title.
+/// The link and the body, which follow the title.
 pub(crate) fn below_title(head: &Letterhead, message: &Message) -> String {
     let body = body(head, message);
     match link(head, message) {
@@ -191,14 +190,14 @@ fn named(note: &Note) -> String {
     text
 }
 
-/// All of it, for people. What is so for the same reason stands together.
+/// The readable body. Notes with the same reason are grouped.
 pub fn body(head: &Letterhead, message: &Message) -> String {
     let mut groups: BTreeMap<(&str, &str), Vec<&Note>> = BTreeMap::new();
     for note in &message.notes {
         groups.entry((&note.why, &note.hint)).or_default().push(note);
     }
     let mut text = String::new();
-    // If there is only one thing, the title names it already.
+    // With only one note, the title already covers the counts.
     let counts = message
         .counts
         .iter()
@@ -319,7 +318,7 @@ pub(crate) fn json(head: &Letterhead, id: String, message: &Message, event: &'st
 pub(crate) const TEST: &str = "test";
 pub(crate) const TEST_TITLE: &str = "this is a test: notifications arrive here";
 
-/// What Slack and those like it take. In the body, nobody could click a link.
+/// The payload for Slack and compatible services. The link stays outside the body's code block, where it would not be clickable.
 pub fn slack(head: &Letterhead, title: &str, link: Option<&str>, body: &str) -> Vec<u8> {
     let mut text = format!("*{}*: {title}", head.cluster_name);
     if let Some(link) = link {
@@ -332,7 +331,7 @@ pub fn slack(head: &Letterhead, title: &str, link: Option<&str>, body: &str) -> 
     if text.matches("```").count() % 2 == 1 {
         text.push_str("…```");
     }
-    // These are the only three special characters.
+    // Slack requires escaping only these three characters.
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     serde_json::to_vec(&serde_json::json!({ "text": text })).expect("a text, and memory can be had")
 }

@@ -1,14 +1,13 @@
-//! The clock of a home. Each command looks at it again, and decides when to believe a long step, and which points get other dates.
+//! Clock checks in standalone mode. Each command decides whether to trust a large clock step, and which points need new dates.
 //!
-//! The present clock dates new points ([`crate::node::clock`]). But expiry, dates until which a point is kept, and the
-//! seven days of removed points do not follow a clock that only one command has seen. After a long step nothing
-//! expires. Another command confirms the step if it comes some hours later, within a week, and finds the same time. If
-//! one process serves the home, a day without another long step confirms it. The hours matter, because a machine that
-//! starts with a wrong clock may run several commands before somebody sets it. So a wrong clock removes nothing, and
-//! nobody has to confirm that a home has rested.
+//! The current clock dates new points ([`crate::node::clock`]). But expiry, keep-until dates and the seven-day undelete period do not
+//! follow a clock that only one command has seen. After a large step nothing expires. A later command confirms the step if it runs
+//! some hours later, within a week, and its clock agrees. A long-running node confirms it after a day without another large step.
+//! The hours matter, because a host that boots with a wrong clock may run several commands before the clock is set.
+//! So a wrong clock deletes nothing, and no operator has to confirm a long idle period.
 //!
-//! Before that, the job that writes a vault's catalogue compares doubtful dates with the manifests
-//! ([`State::undated`](crate::state::State::undated)), because expiry depends on dates.
+//! Expiry depends on dates. So before a step is confirmed, the catalogue job compares doubtful dates with the manifests
+//! ([`State::undated`](crate::state::State::undated)).
 
 use std::time::{Duration, Instant};
 
@@ -23,14 +22,14 @@ use crate::state::command::Command;
 use crate::state::entry::{Actor, Time};
 use crate::state::rows::Vault;
 
-/// How long a command waits for manifests to be compared. They are read once; a store may have gone away, and the next command tries again.
+/// Timeout for comparing dates with manifests. A store may be offline, and the next command tries again.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How often a node that is served looks whether its clock is still doubted.
+/// How often a long-running node checks whether its clock is still unconfirmed.
 const LOOK: Duration = Duration::from_secs(3600);
-/// How long after a long step another command may confirm it, milliseconds.
+/// Minimum time after a large step before another command may confirm it, in milliseconds.
 const APART_MS: i64 = 3 * 3600 * 1000;
 
-/// What is in doubt when a command becomes the node of its home.
+/// The clock problems found when a command starts the standalone node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Doubts {
     /// Vaults with points whose dates may be wrong.
@@ -44,22 +43,21 @@ impl Doubts {
     }
 }
 
-/// Whether a clock that says `wall` confirms the log's. Whatever this process itself has stamped with a long step is in the trail as a step of just now.
+/// Whether `wall` confirms the log's clock. A large step that this process itself stamped is recent in the audit trail, so it fails.
 fn agrees(state: &State, wall: Time) -> bool {
     let since_last = wall.0.saturating_sub(state.now().0);
     let since_step = state.clock_stepped_at().map_or(i64::MAX, |at| wall.since(at));
     (-STEP_MS..=ABSENCE_MS).contains(&since_last) && since_step >= APART_MS
 }
 
-/// Whether retention could choose by a date that is wrong. Points that are later than now it passes over.
+/// Whether a wrong date could mislead retention. Retention ignores points dated in the future.
 fn misleads(state: &State, vault: VaultId) -> bool {
     let mut undated = state.undated(vault).into_iter();
     undated.any(|id| state.points().get(&id).is_some_and(|point| point.time <= state.now()))
 }
 
-/// Looks what is in doubt, before anything else is asked of the node. `wall` is this machine's clock. While dates are in doubt nothing expires.
-///
-/// Cost: a look at the audit trail; where nothing is in doubt, nothing is written.
+/// Finds clock problems, and stops expiry while dates are in doubt. Call it before any other request. `wall` is this host's clock.
+/// It scans the audit trail, and writes nothing if the clock is sound.
 pub async fn look(handle: &Handle, wall: Time) -> Result<Doubts, NodeError> {
     let is_behind = |state: &State| wall.plus(STEP_MS) < state.now();
     let is_doubtful =
@@ -69,7 +67,7 @@ pub async fn look(handle: &Handle, wall: Time) -> Result<Doubts, NodeError> {
     }
     lead(handle).await?;
     if handle.read(is_behind) {
-        // Any entry lets the log's clock go back if needed. This one changes nothing else.
+        // Any entry lets the log's clock go back if needed. This one is otherwise a no-op.
         let nothing = Command::RaiseVersion { to: 0 };
         handle.change(Actor::Cluster, None, nothing).await?;
     }
@@ -85,7 +83,7 @@ pub async fn look(handle: &Handle, wall: Time) -> Result<Doubts, NodeError> {
     Ok(Doubts { vaults })
 }
 
-/// Settles doubts about the clock, as far as possible, with a worker if one is needed. `wall` is this machine's clock, and `user` runs the command.
+/// Resolves clock problems as far as possible, with a worker if needed. `wall` is this host's clock, and `user` runs the command.
 pub async fn settle(handle: &Handle, doubts: Doubts, wall: Time, user: u32) -> Result<(), NodeError> {
     if !doubts.vaults.is_empty() {
         compare(handle, &doubts.vaults).await?;
@@ -104,20 +102,20 @@ pub async fn settle(handle: &Handle, doubts: Doubts, wall: Time, user: u32) -> R
     Ok(())
 }
 
-/// Says that the clock is right, in the name of who runs the command that found it so.
+/// Confirms the clock on behalf of the user who runs the command.
 async fn confirm(handle: &Handle, user: u32) -> Result<(), NodeError> {
     if !handle.read(|state| state.marks().clock_is_doubted()) {
         return Ok(());
     }
-    // A person may be faster.
+    // An operator may have confirmed it meanwhile.
     let by = Actor::Local { uid: user };
     handle.change_if_due(by, Command::ConfirmClock).await
 }
 
-/// Has the dates of points compared with their manifests, and waits for it.
+/// Queues jobs that compare the dates of points with their manifests, and waits for them.
 async fn compare(handle: &Handle, vaults: &[VaultId]) -> Result<(), NodeError> {
     let mut jobs: Vec<(JobId, u32)> = Vec::new();
-    // Without the vault's key, the job would only wait. A command that lends the key also has the catalogue written, and that compares the dates.
+    // Without the vault's key, the job would only wait. A command that lends the key also writes the catalogue, which compares the dates.
     let has_key = |vault: &&VaultId| handle.read(|state| state.vaults().get(*vault).is_some_and(Vault::has_key));
     for vault in vaults.iter().filter(has_key) {
         let command = handle.read(|state| pass::catalogue(*vault, state.now()));
@@ -128,7 +126,7 @@ async fn compare(handle: &Handle, vaults: &[VaultId]) -> Result<(), NodeError> {
             Some((job, state.jobs().get(&job)?.attempts_made))
         }));
     }
-    // If the job failed once, it is tried again later, and nobody waits for it.
+    // Stop waiting after one failed attempt. The job is retried later.
     let has_ended = |state: &State| {
         jobs.iter().all(|(id, before)| {
             let job = state.jobs().get(id);
@@ -137,12 +135,12 @@ async fn compare(handle: &Handle, vaults: &[VaultId]) -> Result<(), NodeError> {
     };
     let mut applied = handle.applied();
     let ending = async { while !handle.read(has_ended) && applied.changed().await.is_ok() {} };
-    // If it takes longer, it goes on by itself.
+    // After the timeout, the jobs continue in the background.
     let _ = tokio::time::timeout(PATIENCE, ending).await;
     Ok(())
 }
 
-/// The moment of the last long step, if it is still in doubt, and since when it is the last one.
+/// The last large clock step, if unconfirmed, and when this process first saw it.
 #[derive(Debug, Default)]
 struct Watched {
     step: Option<Time>,
@@ -159,7 +157,7 @@ impl Watched {
     }
 }
 
-/// Confirms a step of the clock after a day without another one, until the caller drops this. For a process that serves a home for months.
+/// Confirms a clock step after a day without another one. Runs until dropped, for a standalone node that runs for months.
 pub async fn keep(handle: &Handle, user: u32) {
     let (begun, mut watched) = (Instant::now(), Watched::default());
     loop {
@@ -192,7 +190,7 @@ mod tests {
         node.read(|state| state.marks().clock_is_doubted())
     }
 
-    /// What a command does at this time that becomes the node.
+    /// Does what a command does when it starts the node at this time.
     async fn command(node: &TestNode, wall: Time) {
         let doubts = look(&node.handle, wall).await.unwrap();
         settle(&node.handle, doubts, wall, 7).await.unwrap();
@@ -204,7 +202,7 @@ mod tests {
         command(&node, START).await;
         assert_eq!(node.entries().len(), 1, "nothing is written where nothing is in doubt");
         node.does(Command::StopExpiry { step: 30 * DAY });
-        // As of a second command of one start, of a clock that is behind, and after another rest.
+        // The cases: a second command after the same boot, a clock that is behind, and another long idle period.
         for wall in [START.plus(60_000), START.plus(-2 * DAY), START.plus(8 * DAY)] {
             command(&node, wall).await;
             assert!(is_doubted(&node), "{wall}");
@@ -222,7 +220,7 @@ mod tests {
         node.advance(365 * DAY);
         let wall = START.plus(365 * DAY);
         let doubts = look(&node.handle, wall).await.unwrap();
-        // A backup that was due was stamped with the wrong time, before anybody looked; its leader told of the step first.
+        // A due backup was stamped with the wrong time before the clock check ran. Its leader logged the step first.
         node.does(Command::StopExpiry { step: 365 * DAY });
         settle(&node.handle, doubts, wall, 7).await.unwrap();
         assert!(is_doubted(&node));

@@ -13,7 +13,7 @@ use crate::state::entry::Actor;
 use crate::state::reply::Reply;
 use crate::state::rows::{JobState, Vault, VaultState};
 
-/// How long a member that is alone may take to lead and to apply what it has.
+/// Timeout for a sole member to become leader and apply its log.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until the coordinator leads. What earlier processes left is applied when this returns.
@@ -26,8 +26,8 @@ pub(super) async fn lead(handle: &Handle) -> Result<(), NodeError> {
     handle.barrier().await
 }
 
-/// The number of the worker beside this coordinator; made, under `name`, when there is none. A host that is renamed, as a container is at each start,
-/// keeps the worker that it had: items name it. Waits until the coordinator leads.
+/// Returns the id of the embedded worker, and creates it under `name` if there is none. Waits until the coordinator leads.
+/// A renamed host, such as a restarted container, keeps its worker, because items refer to it.
 pub async fn enlist(handle: &Handle, name: &str) -> Result<WorkerId, NodeError> {
     lead(handle).await?;
     let known = handle.read(|state| {
@@ -48,12 +48,12 @@ pub async fn enlist(handle: &Handle, name: &str) -> Result<WorkerId, NodeError> 
     }
 }
 
-/// Ends restores, verifies, changes of keys, parts of cycles and copies that an earlier process left. What a person wanted then is not what they want now, and a
-/// restore writes over disks. Cycles and copies go on with the next backup. Backups are left: who asks for one finds it. So are the `awaited` ones: this process has
-/// asked for them itself while another was the node, or a process of this home still works for them.
+/// Cancels the restores, verifies, key changes, garbage collection and copy jobs that an earlier process left. The user's intent may have
+/// changed, and a restore overwrites disks. Garbage collection and copies resume with the next backup. Backups stay, and a new request
+/// finds them. `awaited` jobs stay too: this process requested them from an earlier node, or a process of this home still runs them.
 ///
-/// Called after [`enlist`], and before the worker works. So whatever runs by the log ran in a process that was the node before: it has ended with all that it did,
-/// since this one has its lock. Its lease is not waited for, and the same restore can be asked for at once.
+/// Call it after [`enlist`] and before the worker starts. This process holds the lock, so any job that the log shows as running
+/// died with an earlier node. Its lease is ended at once, so the same restore can be requested again without waiting.
 pub async fn end_leftovers(handle: &Handle, awaited: &BTreeSet<JobId>) -> Result<(), NodeError> {
     let left: Vec<(JobId, Option<Epoch>)> = handle.read(|state| {
         let left = state.open_jobs().filter(|id| !awaited.contains(id)).filter_map(|id| {
@@ -90,11 +90,11 @@ pub fn claim_of(handle: &Handle, vault: VaultId) -> Option<u64> {
     })
 }
 
-/// Queues the job that claims a vault anew, above all claims, in the name of `user`. `url` is where the vault is now: a home that was moved has taken the
-/// stores in it along.
+/// Queues a job for `user` that claims a vault again, outranking all claims. `url` is the vault's current location,
+/// because moving a home also moves the stores inside it.
 pub async fn claim_anew(handle: &Handle, vault: VaultId, url: &str, user: u32) -> Result<JobId, NodeError> {
     let by = Actor::Local { uid: user };
-    // After a fail-over, the home may still know the store that was the main one.
+    // After a failover, the home may still name the former main store.
     let moved = handle.read(|state| state.vaults().contains(&vault) && state.urls_of(vault).all(|known| known != url));
     if moved {
         let url = url.to_owned();
@@ -112,17 +112,17 @@ pub async fn claim_anew(handle: &Handle, vault: VaultId, url: &str, user: u32) -
     }
 }
 
-/// Begins the catalogues that are due: a coordinator that stands for one command has mostly ended before it looks for them by itself. `lent` are vaults whose
-/// keys this command lends.
+/// Queues the due catalogue jobs, since a single-command node usually exits before its own pass does.
+/// `lent` are the vaults whose keys this command lends.
 pub async fn begin_catalogues(handle: &Handle, lent: &BTreeSet<VaultId>) -> Result<(), NodeError> {
     for command in handle.read(|state| pass::catalogues_due(state, lent, state.now())) {
-        // The node's own look may be faster.
+        // The node's own pass may have queued the job already.
         handle.change_if_due(Actor::Cluster, command).await?;
     }
     Ok(())
 }
 
-/// Jobs that run, or could at once. `lent` are vaults whose keys this command lends. Another command that lends a key waits for its jobs itself.
+/// Counts running and runnable jobs. `lent` are the vaults whose keys this command lends. Other lenders wait for their own jobs.
 pub fn jobs_under_way(handle: &Handle, lent: &BTreeSet<VaultId>) -> UnderWay {
     handle.read(|state| {
         let mut under_way = UnderWay::default();
@@ -148,10 +148,10 @@ pub fn jobs_under_way(handle: &Handle, lent: &BTreeSet<VaultId>) -> UnderWay {
 /// See [`jobs_under_way`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct UnderWay {
-    /// Jobs that a worker has.
+    /// Leased jobs.
     pub running: usize,
     /// Jobs that wait for nothing but a worker.
     pub due: usize,
-    /// How many of both put a catalogue, which nobody asked for.
+    /// Catalogue jobs among them, which no user requested.
     pub catalogues: usize,
 }

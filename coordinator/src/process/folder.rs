@@ -1,4 +1,4 @@
-//! The folder of a coordinator.
+//! The data directory of a coordinator.
 
 use std::fs;
 use std::io;
@@ -9,12 +9,12 @@ use tresor_proto::tls::{Identity, IdentityError};
 
 use crate::security::{ClusterKey, WrapError};
 
-/// Why a coordinator's folder cannot be used.
+/// Why a coordinator's directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
     #[error("{what} {}", path.display())]
     Io {
-        /// `make`, …
+        /// The failed operation, such as `make`.
         what: &'static str,
         path: PathBuf,
         source: io::Error,
@@ -31,19 +31,19 @@ pub enum FolderError {
     Key(#[from] WrapError),
 }
 
-/// The folder of a coordinator.
+/// The data directory of a coordinator.
 #[derive(Debug, Clone)]
 pub struct Folder {
     root: PathBuf,
 }
 
 impl Folder {
-    /// At this path, whether it is there or not.
+    /// Wraps a path, which need not exist.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// Its path.
+    /// The root of the directory.
     pub fn path(&self) -> &Path {
         &self.root
     }
@@ -60,7 +60,7 @@ impl Folder {
         self.root.join("raft")
     }
 
-    /// Whether a coordinator is in it.
+    /// Whether the directory holds a complete coordinator, which means that it has an identity.
     pub fn is_made(&self) -> Result<bool, FolderError> {
         Ok(Identity::load(&self.identity_path())?.is_some())
     }
@@ -81,9 +81,9 @@ impl Folder {
         })
     }
 
-    /// Makes room for a coordinator if the folder has parts of one without an identity. An interrupted command leaves
-    /// such parts, because the identity is written last. If the identity was lost in another way, this may be the only
-    /// copy of the state. So nothing is deleted. The parts move into a folder beside, and this returns its path.
+    /// Moves the files of a coordinator without an identity into a new subdirectory, and returns its path.
+    /// An interrupted command leaves such files, because the identity is written last. Nothing is deleted: if the identity was lost
+    /// in another way, they may be the only copy of the state.
     pub fn set_half_made_aside(&self) -> Result<Option<PathBuf>, FolderError> {
         if self.is_made()? {
             return Err(FolderError::Taken(self.root.clone()));
@@ -117,7 +117,7 @@ impl Folder {
         Ok(Some(aside))
     }
 
-    /// Who the coordinator in it is.
+    /// Loads the coordinator's certificate, key and CA.
     pub fn identity(&self) -> Result<Identity, FolderError> {
         let path = self.root.clone();
         Identity::load(&self.identity_path())?.ok_or(FolderError::Empty(path))

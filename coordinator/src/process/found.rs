@@ -1,4 +1,4 @@
-//! Founds a cluster: makes its authority, its key, its first coordinator and its first administrator's token.
+//! Bootstraps a cluster: creates its CA, its key, its first coordinator and its first administrator's token.
 
 use jiff::Timestamp;
 use tresor_proto::tls::{ConnectError, Fingerprint, Identity, IdentityError, PeerName, Role};
@@ -15,36 +15,36 @@ use crate::state::reply::Refusal;
 use crate::store::rocks::Rocks;
 use crate::store::{Membership, Row, Stamp, Store, StoreError};
 
-/// What is founded.
+/// The settings for bootstrapping a cluster.
 #[derive(Debug, Clone)]
 pub struct Founding {
-    /// The cluster's name, for people.
+    /// The cluster's display name.
     pub cluster: String,
     /// The coordinator's name.
     pub name: String,
     /// `host:port` where other coordinators and workers reach it.
     pub address: String,
-    /// Whether an administrator's token is wanted: not where a socket in the home is all that is served.
+    /// Whether to create an administrator's token. A node that serves only its local socket needs none.
     pub wants_admin: bool,
 }
 
-/// A cluster just founded.
+/// The result of bootstrapping a cluster.
 #[derive(Debug)]
 pub struct Founded {
-    /// Its identity, in every certificate.
+    /// The cluster's id, which every certificate contains.
     pub cluster: [u8; 16],
-    /// What people pin when they log in.
+    /// The CA's fingerprint, which users pin when they log in.
     pub fingerprint: Fingerprint,
     /// The first administrator's token: shown once.
     pub admin: Option<ApiToken>,
 }
 
-/// Why a coordinator was not made: a cluster was not founded, or not again, or did not let it join.
+/// Why bootstrapping, recovering or joining a cluster failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MakeError {
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// What is left of a lost cluster makes no new one.
+    /// The state salvaged from a lost cluster cannot start a new one.
     #[error("{0}")]
     Remains(Refusal),
     #[error(transparent)]
@@ -59,7 +59,7 @@ pub enum MakeError {
     Store(#[from] StoreError),
     #[error("write the first entry of the log")]
     Node(#[from] NodeError),
-    /// The cluster was not reached, or is another.
+    /// The cluster is unreachable, or is not the expected one.
     #[error("reach the cluster")]
     Connect(#[from] ConnectError),
     #[error("the cluster refused it: {}", .0.message())]
@@ -68,10 +68,8 @@ pub enum MakeError {
     Answer(&'static str),
 }
 
-/// Founds a cluster in an empty folder, with this coordinator as its first and only one. The identity is written last, when everything else is durable.
-///
-/// # Errors
-/// `MakeError`; after one the folder may have a part of a coordinator, and is to be emptied.
+/// Bootstraps a cluster in an empty directory, with this coordinator as its only member. The identity is written last, when everything
+/// else is durable. After an error, the directory may hold a partial coordinator and must be emptied.
 pub async fn found(folder: &Folder, founding: Founding) -> Result<Founded, MakeError> {
     folder.prepare()?;
     let now = Timestamp::now();
@@ -105,7 +103,7 @@ pub async fn found(folder: &Folder, founding: Founding) -> Result<Founded, MakeE
         command,
     };
     let mut state = State::default();
-    // No log has this entry. Whoever joins gets what it made with a snapshot, as everything that a log has forgotten.
+    // This entry is in no log. Joining members get its effects from a snapshot, as with any compacted entry.
     state.apply(1, &entry).accepted().map_err(NodeError::from)?;
     let folder = folder.clone();
     let written = tokio::task::spawn_blocking(move || write(&folder, &key, &identity, &state));
@@ -119,8 +117,8 @@ pub async fn found(folder: &Folder, founding: Founding) -> Result<Founded, MakeE
     })
 }
 
-/// Writes a cluster's only coordinator into an empty folder, with the cluster's state. The log continues after the last
-/// applied entry. The identity is written last, when everything else is durable. Waits for the disk.
+/// Writes a cluster's only coordinator and its state into an empty directory. The log continues after the last applied entry.
+/// The identity is written last, when everything else is durable. Blocks on disk I/O.
 pub(super) fn write(folder: &Folder, key: &ClusterKey, identity: &Identity, state: &State) -> Result<(), MakeError> {
     key.create(&folder.key_path())?;
     let name = identity.name();

@@ -13,26 +13,24 @@ use crate::security::ClusterKey;
 use crate::store::rocks::Rocks;
 use crate::store::{Membership, Stamp, Store};
 
-/// How long a cluster may take to let a coordinator in: a change of its members waits for a majority.
+/// Timeout for joining. A membership change has to wait for a majority.
 const PATIENCE: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// How to join.
+/// The settings for joining a cluster.
 #[derive(Debug)]
 pub struct Joining {
-    /// Where coordinators of the cluster are.
+    /// Addresses of the cluster's coordinators.
     pub addresses: Vec<String>,
-    /// What lets this one in.
+    /// Authorises the join, and pins the cluster's CA.
     pub token: JoinToken,
-    /// Its name.
+    /// The new coordinator's name.
     pub name: String,
     /// `host:port` where others reach it.
     pub address: String,
 }
 
-/// Joins with an empty folder; returns the coordinator's number. It takes part once it is served.
-///
-/// # Errors
-/// `MakeError`; after one the folder may have a part of a coordinator, and is to be emptied.
+/// Joins with an empty directory, and returns the member id. The coordinator takes part once it is started.
+/// After an error, the directory may hold a partial coordinator and must be emptied.
 pub async fn join(folder: &Folder, joining: Joining) -> Result<MemberId, MakeError> {
     folder.prepare()?;
     let contact = tls::first_contact(&joining.addresses, joining.token.ca).await?;
@@ -49,7 +47,7 @@ pub async fn join(folder: &Folder, joining: Joining) -> Result<MemberId, MakeErr
         loop {
             match JoinClient::new(connector.channel()).join(request.clone()).await {
                 Ok(answer) => return Ok(answer.into_inner()),
-                // There is no leader at the moment, or another change of the members is running. Send the same request again, with the same key.
+                // There is no leader, or another membership change is in progress. Retry with the same idempotency key.
                 Err(status) if status.code() == tonic::Code::Unavailable => {
                     connector.skip();
                     tokio::time::sleep(std::time::Duration::from_millis(500)).await;

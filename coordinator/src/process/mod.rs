@@ -1,4 +1,4 @@
-//! A coordinator as a process: its folder, how it founds or joins a cluster or recovers a lost one, and how it serves until somebody stops it.
+//! A coordinator as a process: its directory, bootstrapping, joining or recovering a cluster, and serving until it is stopped.
 //!
 //! ```text
 //! identity/       who it is: certificate, key, the cluster's authority. Written last: a folder without it is not a coordinator's yet

@@ -1,7 +1,6 @@
-//! Founds a cluster again from the remains of a lost one. [`crate::state::Refounding`] says what it takes from them.
+//! Recovers a cluster from the salvaged state of a lost one. [`crate::state::Refounding`] says what is kept.
 //!
-//! The authority and all certificates are new, so nodes of the lost cluster have to join again. The cluster key stays,
-//! because it opens the keys of the vaults.
+//! The CA and all certificates are new, so the lost cluster's nodes must join again. The cluster key stays, as it unwraps the vault keys.
 
 use jiff::Timestamp;
 use tresor_proto::tls::{Fingerprint, PeerName, Role};
@@ -15,10 +14,10 @@ use crate::state;
 use crate::state::command::MemberSpec;
 use tresor_vocabulary::ids::{MemberId, random_bytes};
 
-/// What is founded.
+/// The settings for recovering a cluster.
 #[derive(Debug, Clone)]
 pub struct Refounding {
-    /// The cluster's name, for people; none: as it was.
+    /// The cluster's display name. None keeps the old name.
     pub cluster: Option<String>,
     /// The coordinator's name.
     pub name: String,
@@ -26,28 +25,25 @@ pub struct Refounding {
     pub address: String,
 }
 
-/// A cluster just founded again.
+/// The result of recovering a cluster.
 #[derive(Debug)]
 pub struct Refounded {
-    /// Its identity, in every certificate.
+    /// The new cluster id, which every certificate contains.
     pub cluster: [u8; 16],
-    /// Its name.
+    /// The cluster's display name.
     pub name: String,
-    /// What people pin when they log in.
+    /// The CA's fingerprint, which users pin when they log in.
     pub fingerprint: Fingerprint,
     /// The first administrator's token: shown once.
     pub admin: ApiToken,
-    /// Vaults that workers will claim.
+    /// The number of vaults that workers will claim.
     pub vaults: u64,
-    /// Jobs of the lost cluster that waited or ran.
+    /// The number of jobs that were queued or running in the lost cluster.
     pub jobs: u64,
 }
 
-/// Founds a cluster in an empty folder from the remains of a lost one, with this coordinator as its first. The identity
-/// is written last, when everything else is durable. Waits for the disk.
-///
-/// # Errors
-/// `MakeError`; after one the folder may have a part of a coordinator, and is to be emptied.
+/// Recovers a lost cluster into an empty directory, with this coordinator as its first member. Blocks on disk I/O. The identity is
+/// written last, when everything else is durable. After an error, the directory may hold a partial coordinator and must be emptied.
 pub fn refound(folder: &Folder, remains: Remains, refounding: Refounding) -> Result<Refounded, MakeError> {
     let Remains {
         mut state,

@@ -1,9 +1,9 @@
 //! Tells a coordinator that it was removed, if its own log does not say so.
 //!
-//! A removed coordinator is cut off at once, often before it hears of its removal. Then it would wait for a leader for ever. So if it knows
-//! no leader, it asks the other members with its own certificate. One refusal is enough: whoever refuses has shown a member's certificate,
-//! and refuses only coordinators that its log calls removed. If a coordinator was removed before it heard of anybody, it asks those through
-//! which it joined. It uses a separate connection, because a channel often reports a refused handshake only as a broken connection.
+//! A removed coordinator is cut off at once, often before it learns of its removal, and would wait for a leader for ever. So while it
+//! knows no leader, it connects to the other members with its own certificate. One refusal is enough: the peer has presented a member's
+//! certificate, and refuses only coordinators that its log has removed. A coordinator with an empty log asks the members it joined through.
+//! The probe uses a separate connection, because a channel often reports a refused handshake only as a broken connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::state::State;
 /// How long to wait without a leader before asking others, and between two rounds. This is the time of several
 /// elections, so a healthy cluster is never asked.
 const PAUSE: Duration = Duration::from_secs(5);
-/// How long one member may take to say anything.
+/// Timeout for probing one member.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Connects to a member and to nobody else at its address, as this coordinator.
+/// A connector that presents this coordinator's certificate, and accepts only that member's.
 pub(super) fn connector(identity: &SharedIdentity, member: MemberId, address: &str) -> Option<Connector> {
     let own = identity.current();
     let name = PeerName {
@@ -87,8 +87,8 @@ fn to_ask(state: &State, me: MemberId, joined: &BTreeMap<MemberId, String>) -> V
     known.into_iter().collect()
 }
 
-/// Whether the other side refuses us for good. In TLS 1.3, a client believes that it is connected before the server
-/// checks its certificate. So only the first read shows it. A server that accepts the connection speaks first.
+/// Whether the peer rejects this coordinator as removed. In TLS 1.3, the client finishes its handshake before the server checks its
+/// certificate, so only the first read shows a rejection. A server that accepts the connection sends first.
 async fn is_refused(connector: &Connector) -> bool {
     let found = match connector.connect().await {
         Ok(mut stream) => stream.read_u8().await.err().and_then(|error| refusal(&error)),

@@ -1,5 +1,5 @@
-//! The remains of a cluster without coordinators: a backup of its state, the folder of one coordinator, or the
-//! catalogues in its vaults. The cluster key is always needed, because it opens their secrets.
+//! Salvages the state of a cluster that lost its coordinators: from a cluster backup, one coordinator's directory, or the vaults'
+//! catalogues. The cluster key is always needed, because it decrypts their secrets.
 
 use std::fs;
 use std::io;
@@ -18,113 +18,113 @@ use crate::store::rocks::Rocks;
 use crate::store::{EntryKind, Stamp, Store, StoreError};
 use crate::view::catalogue::{self, CatalogueError};
 
-/// What one read of the log brings, bytes.
+/// Bytes per read of the log.
 const READ_BYTES: usize = 4 << 20;
 
-/// Why what is left cannot be used.
+/// Why a lost cluster's state cannot be salvaged.
 #[derive(Debug, thiserror::Error)]
 pub enum RemainsError {
-    /// The backup's file.
+    /// The backup file cannot be read.
     #[error("read {}", path.display())]
     File {
-        /// The file.
+        /// The backup file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The backup.
+    /// The file is not a usable cluster backup.
     #[error("use {}", path.display())]
     Backup {
-        /// The file.
+        /// The backup file.
         path: PathBuf,
-        /// What is wrong.
+        /// The decoding error.
         source: ArchiveError,
     },
-    /// A catalogue.
+    /// A catalogue cannot be decoded.
     #[error(transparent)]
     Catalogue(#[from] CatalogueError),
-    /// There is nothing to begin from.
+    /// No catalogue was supplied.
     #[error("the vaults contain no catalogue of a cluster")]
     NoCatalogue,
-    /// Catalogues of several clusters.
+    /// The catalogues belong to several clusters.
     #[error(
         "the catalogues belong to clusters {} and {}; restore one of them, and take over the vaults of the other",
         .one.escape_debug(), .other.escape_debug()
     )]
     Several {
-        /// One.
+        /// The cluster name in the newest catalogue.
         one: String,
-        /// Another one.
+        /// The name of another cluster.
         other: String,
     },
-    /// The folder.
+    /// The coordinator's directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The folder's store.
+    /// The Raft store in the directory cannot be read.
     #[error("open the coordinator's store")]
     Store(#[from] StoreError),
-    /// A row.
+    /// A row of the state cannot be loaded.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// An entry of the log.
+    /// A log entry cannot be decoded.
     #[error("entry {index} of the log")]
     Entry {
-        /// Its index.
+        /// The entry's log index.
         index: u64,
-        /// What is wrong.
+        /// The decoding error.
         source: EntryError,
     },
-    /// It has joined and has heard nothing yet.
+    /// The coordinator joined, but never received the cluster's state.
     #[error("the coordinator in {} does not know its cluster yet", .0.display())]
     Empty(PathBuf),
-    /// The cluster key.
+    /// The cluster key cannot be loaded.
     #[error(transparent)]
     Key(#[from] WrapError),
     /// The cluster key does not open a vault's key.
     #[error("open the key of vault {vault} with the cluster key")]
     VaultKey {
-        /// The vault.
+        /// The vault's name.
         vault: String,
-        /// Why not.
+        /// The decryption error.
         source: WrapError,
     },
 }
 
-/// What is left of a cluster.
+/// The salvaged state and key of a lost cluster.
 #[derive(Debug)]
 pub struct Remains {
     pub(super) state: State,
-    /// What was numbered up to here is in it.
+    /// The state includes the log up to this index.
     pub(super) applied: u64,
     pub(super) key: ClusterKey,
-    /// What it is, for people and for the audit trail.
+    /// A description of the source, for the operator and the audit trail.
     pub(super) from: String,
-    /// Whether it is all that there was when it was written.
+    /// False if the source was truncated when it was written.
     pub(super) is_whole: bool,
 }
 
-/// What a person is told of it.
+/// A summary of the salvaged state, for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inventory {
     /// The lost cluster's name, if it is known.
     pub name: String,
-    /// What it is.
+    /// A description of the source: a backup, a log or catalogues.
     pub from: String,
     /// The lost cluster's clock at its end.
     pub time: Time,
-    /// Vaults, by name.
+    /// The names of the vaults.
     pub vaults: Vec<String>,
-    /// Policies.
+    /// The number of policies.
     pub policies: u64,
-    /// Items, those included of which only points are left.
+    /// The number of items, including those that only have points left.
     pub items: u64,
-    /// Points, hidden ones too.
+    /// The number of points, including soft-deleted ones.
     pub points: u64,
-    /// Whether it is all that there was when it was written: a catalogue of a vault has bounds.
+    /// False if the source was truncated when it was written. A vault's catalogue has a size bound.
     pub is_whole: bool,
 }
 
-/// Reads a file, or only its beginning if that is no backup's. Somebody may have named a disk image by mistake.
+/// Reads a file, but stops early if it lacks a backup's magic number. The user may have named a disk image by mistake.
 fn read_if_backup(file: &Path) -> std::io::Result<Vec<u8>> {
     use std::io::Read as _;
     let (mut file, mut bytes) = (fs::File::open(file)?, Vec::new());
@@ -136,7 +136,7 @@ fn read_if_backup(file: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 impl Remains {
-    /// Of a file that `tresor cluster backup` wrote, and the lost cluster's key. Waits for the disk.
+    /// Salvages from a file that `tresor cluster backup` wrote, with the lost cluster's key. Blocks on disk I/O.
     pub fn of_backup(file: &Path, key: &Path) -> Result<Self, RemainsError> {
         let key = ClusterKey::load(key)?;
         let bytes = read_if_backup(file).map_err(|source| RemainsError::File {
@@ -158,11 +158,9 @@ impl Remains {
         Self::new(State::load(rows)?, header.index, key, from)
     }
 
-    /// Reads the remains in a coordinator's folder, and changes nothing there. All entries of its log count, even if nobody knows
-    /// that they were committed, because others may have acknowledged them. Later entries of the others are lost. Waits for the disk.
-    ///
-    /// # Errors
-    /// [`RemainsError`]; `StoreError::Locked` while the coordinator runs.
+    /// Salvages from a coordinator's directory without changing it. Blocks on disk I/O. Fails with `StoreError::Locked` while it runs.
+    /// All log entries are applied, even those not known to be committed, because other members may have acknowledged them.
+    /// Later entries that only other members had are lost.
     pub fn of_folder(folder: &Folder) -> Result<Self, RemainsError> {
         let name = folder.identity()?.name();
         let key = folder.key()?;
@@ -177,7 +175,7 @@ impl Remains {
         while next < end {
             for entry in store.entries(next, end, READ_BYTES)? {
                 next = entry.index + 1;
-                // A leader's first entry is empty, and changes of members end with the cluster.
+                // A leader's first entry is empty, and membership changes do not carry over to the new cluster.
                 if entry.kind == EntryKind::Command && !entry.data.is_empty() {
                     let index = entry.index;
                     let entry = Entry::decode(&entry.data).map_err(|source| RemainsError::Entry { index, source })?;
@@ -199,7 +197,7 @@ impl Remains {
         Self::new(state, end - 1, key, from)
     }
 
-    /// Of what catalogues of vaults say, in any order, and the lost cluster's key. Of two that tell of the same policy the newer one counts.
+    /// Salvages from vault catalogues in any order, with the lost cluster's key. If two contain the same policy, the newer one wins.
     pub fn of_catalogues(catalogues: &[Vec<u8>], key: ClusterKey) -> Result<Self, RemainsError> {
         let mut decoded = Vec::with_capacity(catalogues.len());
         for bytes in catalogues {
@@ -229,7 +227,7 @@ impl Remains {
         Ok(remains)
     }
 
-    /// Says from which stores the catalogues were read. A vault with several stores goes on from there, because its main store may be lost.
+    /// Records the stores that the catalogues came from. A vault with several stores continues from there, as its main store may be lost.
     #[must_use]
     pub fn read_from(mut self, urls: &[String]) -> Self {
         for url in urls {
@@ -239,7 +237,7 @@ impl Remains {
     }
 
     fn new(state: State, applied: u64, key: ClusterKey, from: String) -> Result<Self, RemainsError> {
-        // Another key would open nothing, and no worker could do anything. So check it now.
+        // Fail early on a wrong cluster key, with which no worker could open a vault.
         for (id, vault) in state.vaults().iter().filter(|(_, vault)| vault.has_key()) {
             if let Err(source) = key.unwrap_from_log(Purpose::VaultKey(*id), &vault.spec.key) {
                 return Err(RemainsError::VaultKey {
@@ -257,7 +255,7 @@ impl Remains {
         })
     }
 
-    /// What is in it.
+    /// Summarises the salvaged state.
     pub fn inventory(&self) -> Inventory {
         let state = &self.state;
         Inventory {
@@ -278,8 +276,7 @@ pub fn load_cluster_key(path: &Path) -> Result<ClusterKey, WrapError> {
     ClusterKey::load(path)
 }
 
-/// The key of a vault that a cluster with that cluster key made. So a copy of the cluster key opens the vault without
-/// any coordinator.
+/// Derives the key of a vault that the cluster created. So a copy of the cluster key opens the vault without any coordinator.
 pub fn key_of_vault(cluster_key: &Path, vault: VaultId) -> Result<Zeroizing<[u8; 32]>, WrapError> {
     Ok(ClusterKey::load(cluster_key)?.vault_key(vault))
 }
@@ -391,7 +388,7 @@ mod tests {
         };
         store.append(vec![logged], None, Durability::Synced).unwrap();
         assert!(store.hard().commit < index);
-        // Somebody has it open: it is not read.
+        // A directory that is in use is not read.
         let refused = Remains::of_folder(&lost.folder).unwrap_err();
         assert!(matches!(refused, RemainsError::Store(StoreError::Locked)), "{refused}");
         drop(store);
@@ -401,7 +398,7 @@ mod tests {
         let (_, last) = remains.state.audit().last().unwrap();
         assert_eq!(last.object, "look: at it");
         assert_eq!(remains.inventory().name, "test");
-        // And the folder is as it was.
+        // The directory is unchanged.
         assert_eq!(open(&lost.folder).unwrap().last_index(), index);
 
         let before = lost.folder.identity().unwrap();
@@ -417,7 +414,7 @@ mod tests {
         let secret = state.cluster().unwrap().ca_key.clone();
         let wrapped = postcard::from_bytes(&secret).unwrap();
         lost.next.key().unwrap().unwrap(Purpose::Authority, &wrapped).unwrap();
-        // What is there is never founded over.
+        // Recovery never overwrites an existing coordinator.
         let remains = Remains::of_folder(&lost.folder).unwrap();
         assert!(refound(&lost.next, remains, refounding()).is_err());
     }

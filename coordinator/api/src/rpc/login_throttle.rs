@@ -1,27 +1,27 @@
-//! Counts failed tokens by address. An address with many failures is ignored for a while.
+//! Throttles failed logins by client address.
 //!
-//! A token has 256 random bits, so nobody can guess one. This only keeps the attempts from filling the log and the cores. People
-//! behind one gateway share an address. So a token that worked from an address lately goes on working there, whatever others do.
+//! A token has 256 random bits and cannot be guessed. Throttling only keeps attempts from flooding the log and the CPU. Clients behind
+//! one gateway share an address, so a token that recently worked from an address is exempt there.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use tresor_vocabulary::ids::TokenId;
 
-/// Failures that are free: somebody pastes the wrong token a few times.
+/// Failures allowed before throttling starts, so that a user can paste the wrong token a few times.
 const FREE: u64 = 10;
-/// How long one failure weighs, milliseconds: from then on ten a minute are looked at.
+/// Penalty per failure, in milliseconds. A throttled address gets ten attempts a minute.
 const WEIGHT_MS: u64 = 6_000;
-/// Addresses that are remembered. An entry has about 50 bytes.
+/// Maximum number of tracked addresses. An entry has about 50 bytes.
 const PLACES_MAX: usize = 4096;
-/// Pairs of an address and a token that was good there.
+/// Maximum number of remembered successful (address, token) pairs.
 const GOOD_MAX: usize = 4096;
-/// How long such a pair counts, milliseconds: a day, so that who works here every day is never locked out.
+/// Lifetime of such a pair, in milliseconds: a day, so that a daily user is never locked out.
 const GOOD_MS: u64 = 24 * 3600 * 1000;
-/// How old a pair must be to be written again, in milliseconds. So most requests write nothing.
+/// Minimum age of a pair before it is refreshed, in milliseconds, so that most requests write nothing.
 const GOOD_STEP_MS: u64 = 60_000;
 
-/// The caller's place: an IPv4 address, or the network of an IPv6 address, because one machine has as many of those as it likes.
+/// The throttling key: an IPv4 address, or the /64 of an IPv6 address, because one host can use any number of those.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place(IpAddr);
 
@@ -34,23 +34,23 @@ impl Place {
     }
 }
 
-/// What is known of failures. Times are milliseconds of a monotonic clock.
+/// Failed and successful logins. Times are milliseconds of a monotonic clock.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Guesses {
-    /// Until when the failures of a place weigh, one after another.
+    /// When the accumulated penalties of each address run out.
     spent: BTreeMap<Place, u64>,
-    /// When a token was good from a place.
+    /// The last successful use of a token from an address.
     good: BTreeMap<(Place, TokenId), u64>,
 }
 
 impl Guesses {
-    /// How long a place has to wait before its token is checked, in milliseconds. None if it need not wait.
+    /// Milliseconds that an address must wait before its token is checked. None if it need not wait.
     pub(crate) fn wait(&self, place: Place, now: u64) -> Option<u64> {
         let until = self.spent.get(&place)?.saturating_sub(FREE * WEIGHT_MS);
         until.checked_sub(now).filter(|wait| *wait > 0)
     }
 
-    /// Whether this token was good from this place lately.
+    /// Whether this token recently worked from this address.
     pub(crate) fn is_known(&self, place: Place, token: TokenId, now: u64) -> bool {
         self.good
             .get(&(place, token))
@@ -60,7 +60,7 @@ impl Guesses {
     pub(crate) fn failed(&mut self, place: Place, now: u64) {
         if self.spent.len() >= PLACES_MAX && !self.spent.contains_key(&place) {
             self.spent.retain(|_, until| *until > now);
-            // Somebody with many addresses pushes out the failures of others. That gains no more than the addresses themselves.
+            // An attacker with many addresses can evict other entries, but gains no more attempts than those addresses already give.
             while self.spent.len() >= PLACES_MAX {
                 let least = self
                     .spent
@@ -72,7 +72,7 @@ impl Guesses {
             }
         }
         let until = self.spent.entry(place).or_default();
-        // Nobody is ignored for longer than the free tries take to return.
+        // Cap the wait at the time that the free attempts take to refill.
         *until = ((*until).max(now) + WEIGHT_MS).min(now + 2 * FREE * WEIGHT_MS);
     }
 

@@ -1,8 +1,8 @@
-//! Metrics of a coordinator for Prometheus: its requests and its state. The leader also shows how everything in the
-//! cluster stands. `docs/metrics.md` explains them, and a test compares that page with this code.
+//! Prometheus metrics of a coordinator's requests and state. The leader also exports cluster-wide metrics.
+//! `docs/metrics.md` explains them, and a test compares that page with this code.
 //!
-//! Labels are words of this program, methods in the table of permissions, and names of vaults, policies, workers and coordinators. There may be
-//! hundreds of these names, and only a limited number has series. Items have series only if somebody asks for them, and then also a limited number.
+//! Label values are fixed words, methods from the permission table, and names of vaults, policies, workers and coordinators.
+//! Only a bounded number of names get series. Per-item series are opt-in, and also bounded.
 //!
 //! Read `fleet` (counted in steps between scrapes), `ended` (jobs), `now` (read at a scrape), then `watching`.
 
@@ -44,7 +44,7 @@ pub struct Metrics {
     room: Mutex<Option<Room>>,
 }
 
-/// What the folder of a coordinator takes and what is left, bytes.
+/// Disk usage of the coordinator's directory and its file system, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Room {
     pub(crate) free: u64,
@@ -52,11 +52,11 @@ pub(crate) struct Room {
     pub(crate) used: u64,
 }
 
-/// What a coordinator is, beside its numbers.
+/// Sources of the certificate and disk metrics.
 #[derive(Debug, Clone)]
 pub struct Around {
     pub identity: SharedIdentity,
-    /// Its folder; none: it is not looked at.
+    /// The coordinator's directory. None disables the disk metrics.
     pub folder: Option<PathBuf>,
 }
 
@@ -70,16 +70,16 @@ pub struct Seen<'s> {
     pub around: &'s Around,
 }
 
-/// Why a call was turned away before any service saw it.
+/// Why the gate rejected a call before it reached a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Denied {
     Method,
     Nothing,
     Token,
     Certificate,
-    /// Too many failures from there.
+    /// Too many failed logins from the caller's address.
     Guesses,
-    /// Who calls is known and may not.
+    /// The caller is authenticated but lacks the permission.
     Role,
 }
 
@@ -147,7 +147,7 @@ impl Metrics {
             "Calls that were refused before a service saw them, by reason.",
             &["reason"],
         );
-        // Show it before the first one. If a series begins with 1, nobody sees that it rose.
+        // Export zero from the start: Prometheus sees no increase in a series that begins at 1.
         for why in Denied::ALL {
             denied.with_label_values(&[why.as_str()]).inc_by(0);
         }
@@ -174,14 +174,14 @@ impl Metrics {
         }
     }
 
-    /// Shows items by themselves, too: at most `fleet::ITEM_SERIES_MAX`.
+    /// Enables per-item series, for at most `fleet::ITEM_SERIES_MAX` items.
     #[must_use]
     pub fn with_items(mut self, shows_items: bool) -> Self {
         self.shows_items = shows_items;
         self
     }
 
-    /// Counts an answer. `path` is that of a row.
+    /// Counts a response. `path` comes from the permission table.
     pub fn request(&self, path: &'static str, code: Code) {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or(("", ""));
         let service = service.rsplit('.').next().unwrap_or(service);
@@ -198,12 +198,12 @@ impl Metrics {
         self.forwarded.inc();
     }
 
-    /// How all items stand; none: this coordinator does not lead, and does not know.
+    /// Stores the latest count of all items. None on a follower.
     pub(crate) fn note_fleet(&self, fleet: Option<Fleet>) {
         *locked(&self.fleet) = fleet.map(Arc::new);
     }
 
-    /// All of them, in Prometheus' text format (version 0.0.4).
+    /// Renders all metrics in Prometheus' text format (version 0.0.4).
     pub fn text(&self, state: &State, seen: &Seen<'_>) -> String {
         let page = Page::default();
         now::show_raft(&page, seen.standing, seen.is_leader, seen.has_leader);

@@ -1,20 +1,19 @@
-//! The services for people, programs and nodes, over gRPC.
+//! The gRPC services for users, programs and nodes.
 //!
-//! A call arrives with its `Caller`: the gate has found out who it is, and whether they may. Handlers check the message,
-//! and wait until this member's state is as new as the request. Then they propose the change under the caller's
-//! idempotency key, and answer from the state. [`crate::view`] finds out what requests mean, and what answers say.
+//! The gate authenticates and authorises each call, and attaches its `Caller`. Handlers validate the message, and wait until this
+//! member's state is as new as the request. Then they propose the change under the caller's idempotency key, and answer from the state.
+//! [`crate::view`] interprets requests and builds responses.
 //!
-//! - `server` listens. Before every service stands `gate`: who calls (`auth`), and may they (`permissions`)? If another
-//!   member leads, it passes the call on (`forward`);
+//! - `server` listens. `gate` runs `auth` and `permissions` before every service, and passes calls to the leader (`forward`);
 //! - `admin`: one file for each noun of the command line;
 //! - `agent`, `join`, `peer`: the calls of workers, new nodes and other coordinators;
 //! - `context`: what all handlers use;
-//! - `page`: lists in pages;
+//! - `page`: pagination of lists;
 //! - `host_probe`: what workers check before an item is protected;
 //! - `reflection`: lists the calls, for tools;
-//! - `lent`: keys of vaults that commands lend to the node of a home;
-//! - `refused`: the reason for a refusal, as a status;
-//! - `tickets`: with which people read files of a point from a worker.
+//! - `lent`: vault keys that commands lend to a standalone node;
+//! - `refused`: errors and their gRPC statuses;
+//! - `tickets`: credentials for reading a point's files from a worker.
 
 pub mod admin;
 pub mod agent;

@@ -1,8 +1,8 @@
-//! Lists in pages.
+//! Keyset pagination of lists.
 //!
-//! A page continues after the last row that the previous page looked at. The token contains that row's key in the order of the list, and which list
-//! and filters it belongs to. Callers must not read it. So a row that exists all the time is shown once, whatever comes and goes between two pages.
-//! Rows, bytes and the rows to look at limit a page. With a filter that few rows pass, a page may be short or empty without being the last.
+//! A page continues after the last row that the previous page scanned. The opaque token holds that row's sort key and a hash of the
+//! list and its filters. So a row that exists throughout appears exactly once, despite concurrent changes.
+//! Rows, bytes and scanned rows limit a page. With a selective filter, a page may be short or empty without being the last.
 
 use prost::Message;
 use serde::Serialize;
@@ -11,26 +11,25 @@ use tresor_vocabulary::ids::hex;
 
 use super::refused::{Answer, Refused};
 
-/// Rows of a page if the caller does not say.
 pub(crate) const PAGE_DEFAULT: usize = 100;
-/// Most rows of a page; who asks for more gets so many.
+/// Larger requested page sizes are clamped to this.
 pub(crate) const PAGE_MAX: usize = 1000;
 /// A page ends after this many bytes, half of a gRPC message. One more row fits, because the largest one, an item with 128 disks, has 600 KB.
 const PAGE_BYTES_MAX: usize = 2 << 20;
-/// How many rows to look at for one page. That takes milliseconds, or some tens of them if each row needs computing. No entry can be applied meanwhile.
+/// Maximum rows scanned per page. That takes milliseconds, or tens of them if rows need computing. No log entry is applied meanwhile.
 const LOOKED_AT_MAX: usize = 10_000;
-/// Longest token that is read, characters. The longest key has a name of 255 bytes and two ids.
+/// Maximum token length, in characters. The longest key has a name of 255 bytes and two ids.
 const TOKEN_MAX: usize = 1024;
-/// The form of tokens.
+/// The token format version.
 const FORM: u8 = 1;
-/// Bytes of the hash of list and filters: enough to tell a mistake; it protects nothing.
+/// Length of the hash of list and filters. It detects mistakes and is no security measure.
 const OF_BYTES: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Page<K> {
     size: usize,
     of: [u8; OF_BYTES],
-    /// The key that it goes on after; none: from the beginning.
+    /// The page starts after this key. None for the first page.
     pub after: Option<K>,
 }
 
@@ -82,7 +81,7 @@ impl<K: Serialize + DeserializeOwned> Page<K> {
 }
 
 impl Page<String> {
-    /// As [`Self::fill`], of things by their names, all of which are given.
+    /// Like [`Self::fill`], for rows sorted by name. `all` includes the rows of earlier pages.
     pub(crate) fn fill_named<'s, I, M: Message>(
         &self,
         all: impl Iterator<Item = (&'s str, I)>,

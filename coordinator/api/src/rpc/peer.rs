@@ -1,6 +1,6 @@
 //! The service for other coordinators.
 //!
-//! The gate admits only coordinators of this cluster here. `from` is the number in the certificate, whatever a message says.
+//! The gate admits only coordinators of this cluster. `from` is the member id in the certificate, whatever a message claims.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -26,7 +26,7 @@ pub struct PeerService {
 }
 
 impl PeerService {
-    /// Hands what comes to `inbox`; `handle` knows who was removed.
+    /// Delivers incoming messages to `inbox`, and uses `handle` to detect removed members.
     pub fn new(inbox: Inbox, handle: Handle) -> Self {
         Self {
             inbox,
@@ -88,7 +88,7 @@ impl Peer for PeerService {
         let from = member(&request)?;
         let mut messages = request.into_inner();
         while let Some(message) = messages.message().await? {
-            // A stream lasts as long as its connection, and its certificate was checked at the beginning.
+            // The certificate was checked only when the connection opened, so check for removal on each message.
             let is_removed = |state: &State| state.members().get(&from).is_some_and(|row| row.removed);
             if self.handle.read(is_removed) {
                 return Err(Status::permission_denied("this coordinator was removed"));

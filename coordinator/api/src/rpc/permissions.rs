@@ -1,22 +1,22 @@
-//! Who may call what. The `.proto` files name the permission of each method, and any other path is refused.
+//! RBAC for gRPC methods. The `.proto` files name the permission of each method, and any other path is refused.
 
 use tresor_proto::tls::Role as NodeRole;
 use tresor_proto::v1;
 
 use crate::security::{Permission, Role, Standing, allows};
 
-/// What a caller of a method must have shown.
+/// The authorisation that a method requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Nothing. What the request itself shows decides, or the answer tells nothing worth hiding.
+    /// None. The request carries its own credential, or the response is not sensitive.
     Anyone,
     With(Permission),
 }
 
-/// The role of who may use the socket in the home of an embedded node: an administrator's rights.
+/// The role of callers on a standalone node's local socket. It has administrator rights.
 pub(crate) const LOCAL: &str = "local";
 
-/// As what a caller with this role asks. A role that this program does not know may nothing.
+/// Parses a role name. An unknown role has no permissions.
 pub(crate) fn standing(role: &str) -> Option<Standing> {
     match role {
         LOCAL => Some(Standing::Person(Role::Admin)),
@@ -29,7 +29,7 @@ pub(crate) fn standing(role: &str) -> Option<Standing> {
 }
 
 impl Access {
-    /// Whether a role has it; an empty one is nobody's.
+    /// Whether a role has this access. An empty role means an unauthenticated caller.
     pub(crate) fn is_given_to(self, role: &str) -> bool {
         match self {
             Self::Anyone => true,
@@ -37,12 +37,12 @@ impl Access {
         }
     }
 
-    /// Whether a token can have it; else only a node's certificate can.
+    /// Whether an API token can grant this access. Otherwise only a node's certificate can.
     pub(crate) fn is_for_people(self) -> bool {
         Role::ALL.into_iter().any(|role| self.is_given_to(role.as_str()))
     }
 
-    /// Who has it, for people: `admin or auditor`.
+    /// The roles with this access, for messages: `admin or auditor`.
     pub(crate) fn holders(self) -> String {
         let people = Role::ALL.map(Role::as_str);
         let nodes = NodeRole::ALL.map(NodeRole::as_str);
@@ -82,12 +82,12 @@ macro_rules! table {
 /// Every method that is served, and what its caller needs.
 pub(crate) const PERMISSIONS: &[(&str, Access)] = tresor_proto::permissions!(table);
 
-/// The row of a method, with the path as it stands in the table.
+/// Looks up a method, and returns the table's static path with its access.
 pub(crate) fn row(path: &str) -> Option<(&'static str, Access)> {
     PERMISSIONS.iter().find(|(row, _)| *row == path).copied()
 }
 
-/// What people with a role may not call, and who may.
+/// The admin methods that a role may not call, each with the roles that may.
 pub(crate) fn denied(role: &str) -> Vec<v1::Denied> {
     let of_people =
         |(path, access): &(&str, Access)| Some((path.strip_prefix("/tresor.v1.Admin/")?.to_owned(), *access));
@@ -100,7 +100,7 @@ pub(crate) fn denied(role: &str) -> Vec<v1::Denied> {
     denied.collect()
 }
 
-/// What every coordinator answers from what it has applied: a thousand workers watch, and not all of them the leader.
+/// Methods that any coordinator serves from its applied state, so that a thousand workers do not all watch the leader.
 const FOR_ALL: &[&str] = &["/tresor.v1.Agent/Watch"];
 
 /// Whether the leader alone answers a method: it changes the state, or reads what only the leader knows.
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn every_method_has_one_row_and_every_row_a_method() {
         let mut served = methods(tresor_proto::v1::DESCRIPTORS);
-        // What workers serve.
+        // Services that workers serve.
         let of_workers = ["Slots", "Parts", "Files", "Objects"].map(|service| format!("/tresor.v1.{service}/"));
         served.retain(|path| !of_workers.iter().any(|service| path.starts_with(service)));
         assert!(served.len() >= 57, "{}", served.len());

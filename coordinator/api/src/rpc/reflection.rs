@@ -1,6 +1,6 @@
-//! Lists the services and their calls for tools (`grpcurl list`, `grpcurl describe`).
+//! gRPC reflection for tools (`grpcurl list`, `grpcurl describe`).
 //!
-//! The descriptors are read at the first question. Most nodes live for one command and are never asked, and reading takes a part of the command's time.
+//! Descriptors are parsed at the first request. Most nodes live for one command and get none, and parsing would slow that command.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -16,10 +16,10 @@ use tonic_reflection::server::v1alpha::{
 };
 use tresor_proto::v1;
 
-/// Largest question: the name of a service or a message.
+/// Maximum request size. A request holds the name of a service or message.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
-/// A service that is made when the first request comes.
+/// A service that is built lazily, at its first request.
 pub(super) struct Late<S> {
     make: fn() -> S,
     made: Arc<OnceLock<S>>,
@@ -69,7 +69,7 @@ fn describe() -> Builder<'static> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// For today's clients.
+/// Reflection protocol `v1`.
 pub(super) fn today() -> Late<ServerV1<impl ReflectionV1>> {
     late(|| {
         let server = describe().build_v1().expect("the build wrote whole descriptors");
@@ -77,7 +77,7 @@ pub(super) fn today() -> Late<ServerV1<impl ReflectionV1>> {
     })
 }
 
-/// For clients that know only the protocol's draft.
+/// Reflection protocol `v1alpha`, for older clients.
 pub(super) fn draft() -> Late<ServerV1Alpha<impl ReflectionV1Alpha>> {
     late(|| {
         let server = describe().build_v1alpha().expect("the build wrote whole descriptors");
@@ -89,7 +89,7 @@ pub(super) fn draft() -> Late<ServerV1Alpha<impl ReflectionV1Alpha>> {
 mod tests {
     use super::*;
 
-    /// Asks a service of one of both protocols for the names of all services.
+    /// Lists all services through either version of the protocol.
     macro_rules! names {
         ($version:ident, $service:expr) => {{
             use tonic_reflection::pb::$version::server_reflection_client::ServerReflectionClient;

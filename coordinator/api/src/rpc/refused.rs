@@ -1,4 +1,4 @@
-//! The reason for a refusal, and its status.
+//! Handler errors and their gRPC statuses.
 //!
 //! A status has a code and a sentence for every gRPC client. For ours it also has an [`ErrorInfo`]: the kind, the wrong
 //! field, a hint, and the leader's address. Clients decide by the kind, never by the text.
@@ -17,10 +17,10 @@ use crate::view::error::list_hint;
 pub enum Refused {
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// A worker looked at the disks of an item, and a person has to say something first.
+    /// A worker's probe of an item's disks found something that the user must resolve first.
     #[error("{why}")]
     Disks { why: String, hint: String },
-    /// It is somebody else's, and the caller's role is for its own.
+    /// The job belongs to another user, and the caller's role covers only its own jobs.
     #[error("{name} did not start job {job}, and the role {role} may only cancel its own jobs")]
     NotOwn { job: JobId, name: String, role: String },
     #[error("idempotency_key: it was drawn for another change: draw one for each")]
@@ -33,7 +33,7 @@ pub enum Refused {
         "jobs still check the stores, and nothing was changed yet; send the request again with the same idempotency key"
     )]
     Checking,
-    /// Randomness or the cluster key failed.
+    /// The random generator or an operation with the cluster key failed.
     #[error("could not {doing}: {why}")]
     Secrets {
         /// `wrap the key of vault main`, …
@@ -44,7 +44,6 @@ pub enum Refused {
     Bug(&'static str),
 }
 
-/// What a handler answers.
 pub(crate) type Answer<T> = Result<T, Refused>;
 
 impl From<Refusal> for Refused {
@@ -53,12 +52,12 @@ impl From<Refusal> for Refused {
     }
 }
 
-/// Somebody else may, as the state would say it.
+/// A permission error, in the same form as the state machine's.
 pub(super) fn denied(why: String) -> Refused {
     Refusal::Denied(why).into()
 }
 
-/// It is over, as the state would say it.
+/// A fencing error, in the same form as the state machine's.
 pub(super) fn fenced(why: String) -> Refused {
     Refusal::Fenced(why).into()
 }
@@ -72,7 +71,7 @@ impl Refused {
         RequestError::missing(what, name).into()
     }
 
-    /// Randomness or the cluster key failed while something was done.
+    /// Returns a `map_err` function for failures of the random generator or the cluster key.
     pub(crate) fn secrets<E: ToString>(doing: impl Into<String>) -> impl FnOnce(E) -> Self {
         let doing = doing.into();
         move |error| Self::Secrets {
@@ -81,7 +80,7 @@ impl Refused {
         }
     }
 
-    /// It cannot be done as things are. `hint` is what to do first.
+    /// A precondition failed. `hint` says what to do first.
     pub fn held(why: impl Into<String>, hint: impl Into<String>) -> Self {
         let (why, hint) = (why.into(), hint.into());
         RequestError::Held { why, hint }.into()
@@ -129,10 +128,10 @@ impl Refused {
         }
     }
 
-    /// The status. `leader` is where the leader is, if that is not here and is known.
+    /// Builds the gRPC status. `leader` is the leader's address, if another member leads and is known.
     pub fn status(&self, leader: &str) -> Status {
         let kind = match self {
-            // The lease goes on, but repeating the call alone does not help.
+            // The lease remains valid, but a plain retry of the call does not help.
             Self::Node(NodeError::Refused(Refusal::Moved { .. })) => ErrorInfo::MOVED,
             _ => self.kind().word(),
         };

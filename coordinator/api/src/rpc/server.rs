@@ -1,7 +1,7 @@
-//! Serves everything on a coordinator's listeners: over TLS, on the socket of an embedded node, and the pages for monitoring.
+//! Serves a coordinator's listeners: gRPC over TLS and on an embedded node's socket, and HTTP for monitoring.
 //!
-//! All gRPC calls pass one gate, which knows the caller before a service does (see `gate`). Stopping takes a limited
-//! time: waiting calls end, running answers have a few seconds, and then connections are cut.
+//! All gRPC calls pass `gate`, which authenticates the caller first. Shutdown is bounded: waiting calls end, responses in progress
+//! get a few seconds, and then connections are closed.
 
 use std::io;
 use std::sync::Arc;
@@ -35,19 +35,19 @@ use super::reflection;
 use crate::node::Handle;
 use crate::security::ClusterKey;
 
-/// Largest message of a person or a program: an item with 128 disks has 600 KB.
+/// Maximum admin request. An item with 128 disks has 600 KB.
 const ADMIN_BYTES_MAX: usize = 4 << 20;
-/// Largest message of a worker: ten thousand points of a vault that is taken over, or a hundred thousand that are harmed.
+/// Maximum worker request: ten thousand points of a vault that is taken over, or a hundred thousand damaged points.
 const AGENT_BYTES_MAX: usize = 8 << 20;
-/// Largest message of a node that joins: a token, a request for a certificate, two names.
+/// Maximum join request: a token, a CSR and two names.
 const JOIN_BYTES_MAX: usize = 64 << 10;
-/// Largest message of another coordinator: a piece of a snapshot has 3 MiB at most, a message of Raft 2 MiB.
+/// Maximum request from another coordinator. A snapshot piece has at most 3 MiB, and a Raft message 2 MiB.
 const PEER_BYTES_MAX: usize = 4 << 20;
-/// Largest answer: a page of a list, and one more row.
+/// Maximum response: a page of a list, and one more row.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// How long answers that are under way have when the server stops.
+/// Grace period for responses in progress at shutdown.
 const GRACE: Duration = Duration::from_secs(3);
-/// How long connections have to notice that they are cut.
+/// How long shutdown waits for connections after closing them by force.
 const CUT: Duration = Duration::from_secs(1);
 
 /// Where a coordinator listens. One without a network is embedded.
@@ -55,11 +55,11 @@ const CUT: Duration = Duration::from_secs(1);
 pub struct Listeners {
     /// For other coordinators, workers, people and programs, over TLS.
     pub network: Option<TcpListener>,
-    /// For other commands of the user whose node this is.
+    /// The local socket, for other commands of the user who owns this node.
     pub local: Option<LocalIncoming>,
-    /// For this process itself, where it is an embedded node.
+    /// In-process connections of an embedded node.
     pub inside: Option<InsideIncoming>,
-    /// For machines that watch.
+    /// For metrics and health probes.
     pub http: Option<TcpListener>,
 }
 
@@ -67,13 +67,13 @@ pub struct Served<P> {
     pub services: Services,
     pub key: ClusterKey,
     pub identity: SharedIdentity,
-    /// Keys of vaults beside the log; none: all are in the log.
+    /// Vault keys held outside the log. None if the log has all keys.
     pub keys_here: Option<Arc<dyn KeysHere>>,
     pub peer: P,
     pub metrics: Arc<Metrics>,
-    /// Its folder, whose room is shown; none: it is not looked at.
+    /// The coordinator's directory. None disables the disk metrics.
     pub folder: Option<std::path::PathBuf>,
-    /// Numbers of others in this process, in Prometheus' text format: shown beside ours.
+    /// Renders other metrics of this process in Prometheus' text format, to be appended to ours.
     pub beside: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 
@@ -113,7 +113,7 @@ pub async fn serve<P: Peer>(
         stopping.clone(),
     );
     if listeners.http.is_some() {
-        // Nobody reads its metrics otherwise.
+        // Without an HTTP listener, nothing reads these metrics.
         tokio::spawn(watching.clone().run(stopping.clone()));
     }
     let identity = served.identity.clone();
@@ -162,7 +162,7 @@ fn routes<P: Peer>(served: Served<P>, stopping: &CancellationToken) -> Routes {
     routes.routes()
 }
 
-/// Says that this process serves while it knows a leader.
+/// Reports gRPC health as serving while this process knows a leader.
 async fn report_health(reporter: tonic_health::server::HealthReporter, handle: Handle, stopping: CancellationToken) {
     use tonic_health::ServingStatus::{NotServing, Serving};
     let mut leadership = handle.leadership();
@@ -200,7 +200,7 @@ pub async fn run(
     let mut parts: JoinSet<Result<(), ServeError>> = JoinSet::new();
     let mut all: Vec<BoxStream<'static, io::Result<Connection>>> = Vec::new();
     if let Some(listener) = listeners.network {
-        // A worker that was off for long has an expired certificate. The gate allows it only to renew that.
+        // A worker that was offline for long has an expired certificate. The gate lets it do nothing but renew.
         let acceptor = Acceptor::for_renewals(identity, Arc::new(Removed::new(handle)))?;
         all.push(acceptor.incoming(listener).boxed());
     }
@@ -234,7 +234,7 @@ pub async fn run(
     result
 }
 
-/// Waits for all parts; what went wrong first stays.
+/// Waits for all tasks, and keeps the first error.
 async fn end(parts: &mut JoinSet<Result<(), ServeError>>, result: &mut Result<(), ServeError>) {
     while let Some(part) = parts.join_next().await {
         let part = ended(part);

@@ -1,4 +1,4 @@
-//! Tickets for files of a point. They follow from the cluster key, so no coordinator has to remember one.
+//! Tickets for file-level restore. Their secret is derived from the cluster key, so coordinators store nothing.
 
 use tresor_proto::files_ticket::Ticket;
 use tresor_vocabulary::ids::{JobId, PointId};
@@ -9,15 +9,15 @@ use crate::security::ClusterKey;
 use crate::state::entry::Time;
 
 const CONTEXT: &str = "tresor control v1 tickets for files";
-/// How long a ticket counts, milliseconds. A file that began to come within it comes whole.
+/// Ticket lifetime, in milliseconds. A download that starts in time runs to its end.
 const COUNTS_MS: i64 = 15 * 60 * 1000;
 
-/// What coordinators and the worker of a job seal and open tickets with.
+/// The secret with which coordinators seal a job's tickets, and its worker opens them.
 pub(super) fn secret(key: &ClusterKey, job: JobId, point: PointId) -> Zeroizing<[u8; 32]> {
     key.derive(CONTEXT, &[job.0.to_be_bytes().as_slice(), &point.0].concat())
 }
 
-/// A ticket for a caller who may restore.
+/// Issues a ticket. The caller must already be authorised to restore.
 pub(super) fn issue(key: &ClusterKey, job: JobId, point: PointId, caller: &Caller, now: Time) -> Vec<u8> {
     let ticket = Ticket {
         expires_ms: now.plus(COUNTS_MS).0.unsigned_abs(),

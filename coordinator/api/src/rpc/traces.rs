@@ -1,6 +1,6 @@
-//! Finds the trace of a job: that of the command that started it, while this process remembers it. Otherwise each attempt has its own.
+//! Links a job to the trace of the command that started it, while this process remembers that trace. Otherwise each attempt has its own.
 //!
-//! The log does not have this, because nothing depends on it. After a change of leaders, attempts of older jobs have their own traces.
+//! Traces are not replicated, because nothing depends on them. After a leader change, attempts of older jobs get their own traces.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +9,7 @@ use tracing::Span;
 use tresor_proto::trace::{self, Traceparent};
 use tresor_vocabulary::ids::{Epoch, JobId};
 
-/// Jobs whose traces are remembered: more than wait at a time in any but the largest cluster, some hundred bytes each. The oldest go first.
+/// Maximum remembered traces, some hundred bytes each; the oldest are evicted. Only the largest clusters queue more jobs.
 const TRACES_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct Traces {
 }
 
 impl Traces {
-    /// Remembers that a job was asked for by the call that is answered now, if that is traced.
+    /// Associates a job with the current call's trace, if there is one.
     pub(crate) fn note(&self, job: JobId) {
         let Some(here) = trace::current() else {
             return;
@@ -30,14 +30,14 @@ impl Traces {
         }
     }
 
-    /// The span of a lease that was given, and where its attempt is in a trace.
+    /// Returns the span of a granted lease, and the trace context for its attempt.
     pub(crate) fn leased(&self, cluster: &[u8], job: JobId, epoch: Epoch, worker: &str) -> (Span, Traceparent) {
         let asked = {
             let of = self.of.lock().unwrap_or_else(PoisonError::into_inner);
             of.get(&job).copied()
         };
         let own = own(cluster, job, epoch);
-        // This does not belong to the worker's call, which waits for any work.
+        // Not a child of the worker's call, which polls for any job.
         let span = tracing::info_span!(
             parent: None,
             "lease",
@@ -55,7 +55,7 @@ impl Traces {
     }
 }
 
-/// The trace of an attempt that nobody asked for: the same whoever says it, and no other's.
+/// A deterministic, unique trace context for an attempt without a parent trace.
 fn own(cluster: &[u8], job: JobId, epoch: Epoch) -> Traceparent {
     let mut hasher = blake3::Hasher::new_derive_key("tresor control v1 trace of an attempt");
     hasher.update(cluster);

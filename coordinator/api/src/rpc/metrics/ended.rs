@@ -15,12 +15,12 @@ use crate::state::entry::Time;
 use crate::state::rows::{Job, JobState};
 use crate::state::work::WORDS;
 
-/// Ended jobs that one look counts: it holds the state meanwhile. What is beyond waits for the next look.
+/// Maximum jobs counted per poll, which holds the state lock. The rest wait for the next poll.
 const JOBS: usize = 10_000;
 
-/// Seconds that a job takes: an unchanged disk one, a first backup over a slow network half a day.
+/// Buckets of job duration, in seconds: from an unchanged disk to a first backup over a slow network.
 const TOOK: [f64; 9] = [1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0, 43_200.0];
-/// Seconds until a job begins: a moment if a worker is free, or a night if backups wait for each other.
+/// Buckets of queue time, in seconds: from an idle worker to a night of queued backups.
 const WAITED: [f64; 9] = [0.1, 0.5, 1.0, 5.0, 30.0, 120.0, 600.0, 3600.0, 28_800.0];
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) struct Ended {
     attempts_failed: CounterVec,
     bytes: CounterVec,
     findings: CounterVec,
-    /// The newest end that was looked at, and the jobs that ended then; none: nothing was looked at.
+    /// The latest end time seen, and the jobs that ended at that time. None before the first poll.
     seen: Option<(Time, BTreeSet<JobId>)>,
 }
 
@@ -58,7 +58,7 @@ impl Ended {
             "Jobs that ended while this coordinator led, by kind and outcome: done, failed (after all attempts), cancelled.",
             &["kind", "outcome"],
         );
-        // Show it before the first one ends. If a series begins with 1, nobody sees that it rose.
+        // Export zero from the start: Prometheus sees no increase in a series that begins at 1.
         for kind in WORDS.iter().copied() {
             for outcome in ["done", "failed", "cancelled"] {
                 jobs.with_label_values(&[kind, outcome]).inc_by(0.0);
@@ -103,8 +103,7 @@ impl Ended {
         }
     }
 
-    /// Counts the jobs that have ended since the last look, if this coordinator `leads`. The first look counts nothing,
-    /// because those jobs ended before this process began.
+    /// Counts jobs that ended since the last poll, if this coordinator `leads`. The first poll skips jobs that ended before startup.
     pub(super) fn look(&mut self, state: &State, leads: bool) {
         let Some((time, seen)) = self.seen.take() else {
             let newest = state.last_ended().unwrap_or(Time(i64::MIN));
@@ -113,7 +112,7 @@ impl Ended {
             return;
         };
         let (mut newest, mut then) = (time, seen.clone());
-        // Several may end at the same time, so remember the last ones by their numbers.
+        // Several jobs may share an end time, so remember the ids of the latest ones.
         let ended = state
             .ended_since(time)
             .filter(|(at, id)| *at > time || !seen.contains(id));

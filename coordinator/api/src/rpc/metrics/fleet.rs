@@ -1,8 +1,7 @@
-//! Counts all items, points and waiting jobs by state. The leader does it in small steps, because there may be
-//! millions, and keeps the result until the next count.
+//! Counts all items, points and queued jobs by state. There may be millions, so the leader scans in steps and caches the result.
 //!
-//! Each step looks at a limited number of rows while it holds the state, and others use the state between the steps. So
-//! the cost of a scrape does not grow with items or points. It shows the newest complete count, and how old that is.
+//! Each step reads a bounded number of rows and then releases the state lock. A scrape exports the latest complete count and its age,
+//! so its cost does not grow with items or points.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -20,21 +19,21 @@ use crate::state::rows::JobState;
 use crate::view::compliance::{Board, ItemState, count};
 use crate::view::{convert, verdict};
 
-/// Items that one step looks at.
+/// Items per step.
 const ITEMS: usize = 1000;
-/// Points that one step looks at, but for the rest of its last item: a few milliseconds.
+/// Points per step, a few milliseconds of work. A step always finishes its last item.
 const POINTS: usize = 10_000;
-/// Waiting jobs that one step looks at.
+/// Open jobs per step.
 const JOBS: usize = 10_000;
-/// Policies that have series of their own: seven each.
+/// Maximum policies with their own series, eight each.
 const POLICIES_MAX: usize = 300;
-/// How many items have their own series, if somebody wants them. Each has eight, and Prometheus needs some kilobytes of memory for each series.
+/// Maximum items with their own series, if enabled. Each has nine, and Prometheus needs some kilobytes of memory per series.
 pub(crate) const ITEM_SERIES_MAX: usize = 10_000;
 
 /// How long an item may lack a point before it is counted, in milliseconds: a day, and the time of a nightly backup.
 const NEVER_MS: i64 = 26 * 3600 * 1000;
 
-/// Items by how they stand, in the order of [`ItemState::ALL`].
+/// Item counts by state, in the order of [`ItemState::ALL`].
 type ByState = [u64; ItemState::ALL.len()];
 
 fn label(state: ItemState) -> &'static str {
@@ -47,11 +46,10 @@ fn label(state: ItemState) -> &'static str {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct OfPolicy {
     items: ByState,
-    /// The newest point of the protected item whose newest point is the oldest.
+    /// The oldest time among the newest points of the protected items.
     oldest: Option<Time>,
 }
 
-/// An item that has series of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct OneItem {
     name: String,
@@ -64,18 +62,18 @@ struct OneItem {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Waiting {
     count: u64,
-    /// Since when the one waits that waits the longest and could have begun.
+    /// The start of the longest wait among jobs that could have begun.
     since: Option<Time>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Fleet {
-    /// When it began, by the cluster's clock.
+    /// When the scan began, by the cluster's clock.
     pub at: Time,
     items: ByState,
     late: u64,
     failing: u64,
-    /// The state of the verdict.
+    /// The cluster's verdict: safe, not safe or damaged.
     verdict: String,
     without_point: u64,
     harmed: u64,
@@ -108,7 +106,7 @@ pub(crate) struct Counting<'p> {
 }
 
 impl<'p> Counting<'p> {
-    /// Begins to count at `now`; `shows_items`: each item by itself, too.
+    /// Starts a scan at `now`. `shows_items` enables per-item series.
     pub(crate) fn begin(state: &State, plans: &'p Plans, now: Time, shows_items: bool) -> Self {
         let all = state.policies_by_name();
         let names: BTreeMap<PolicyId, String> =
@@ -129,9 +127,7 @@ impl<'p> Counting<'p> {
         }
     }
 
-    /// Goes on for a bounded while. Returns the count once it is whole.
-    ///
-    /// What changes between two steps is counted as it is when its turn comes.
+    /// Runs one bounded step, and returns the count once it is complete. Each row is counted as it is when the scan reaches it.
     pub(crate) fn step(&mut self, state: &State) -> Option<Fleet> {
         self.place = match self.place {
             Place::Items(after) => self.items(state, after),
@@ -197,7 +193,7 @@ impl<'p> Counting<'p> {
         Place::Jobs(None)
     }
 
-    /// Counts the points of an item; answers how many.
+    /// Adds an item's points to the totals, and returns their number.
     fn points(&mut self, state: &State, item: ItemId) -> usize {
         let mut count = 0;
         for id in state.points_of(item) {

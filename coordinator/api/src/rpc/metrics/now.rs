@@ -1,5 +1,4 @@
-//! Metrics that are read from the state at a scrape: vaults, workers, slots and bounds. Their cost grows with vaults
-//! and workers, and with nothing that is more numerous.
+//! Metrics read from the state at each scrape: vaults, workers, VMs, slots and bounds. None of them scans all points.
 
 use std::collections::BTreeMap;
 
@@ -18,12 +17,12 @@ use crate::state::{
 };
 use crate::view::{convert, machine};
 
-/// Vaults that have series of their own: seventeen each.
+/// Maximum vaults with their own series, seventeen each.
 const VAULT_SERIES_MAX: usize = 300;
-/// Workers that have series of their own: five each.
+/// Maximum workers with their own series, five each.
 const WORKER_SERIES_MAX: usize = 2000;
 
-/// What every coordinator shows of the state, whoever leads.
+/// State metrics that every coordinator exports, leader or not.
 pub(super) fn show_state(page: &Page, state: &State) {
     let marks = state.marks();
     page.gauge(
@@ -103,7 +102,7 @@ pub(super) fn show_state(page: &Page, state: &State) {
     );
 }
 
-/// Machines that workers see, and protected ones that none sees.
+/// VMs that workers see, and protected VMs that no worker sees.
 pub(super) fn show_machines(page: &Page, state: &State, presence: &Presence, now_ms: u64) {
     let mut counts = BTreeMap::from(["new", "protected", "unprotected", "gone"].map(|standing| (standing, 0_usize)));
     for machine in machine::machines(state, presence, now_ms) {
@@ -119,7 +118,7 @@ pub(super) fn show_machines(page: &Page, state: &State, presence: &Presence, now
     );
 }
 
-/// Channels of notifications: fifty at most.
+/// Metrics of notification channels, of which there are at most fifty.
 pub(super) fn show_channels(page: &Page, state: &State, now: Time) {
     let channels = || state.channels().iter();
     page.counts(
@@ -205,7 +204,7 @@ pub(super) fn show_raft(page: &Page, standing: &Standing, is_leader: bool, has_l
     );
 }
 
-/// What the leader alone knows of other coordinators.
+/// Leader-only metrics about coordinators.
 pub(super) fn show_members(page: &Page, state: &State, standing: &Standing) {
     let last = standing.members.iter().map(|member| member.matched).max().unwrap_or(0);
     let each = |name: &str, help: &str, number: &dyn Fn(&MemberStanding) -> f64| {
@@ -251,7 +250,7 @@ pub(super) fn show_members(page: &Page, state: &State, standing: &Standing) {
     );
 }
 
-/// What the leader alone knows of workers.
+/// Leader-only metrics about workers.
 pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_ms: u64) {
     let slots = convert::SlotCounts::new(state);
     let mut by_state: BTreeMap<&str, u64> = ["ready", "silent", "drained", "joined"].map(|word| (word, 0)).into();
@@ -402,7 +401,7 @@ pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: 
     show_stores(page, state, &vaults, now);
 }
 
-/// How the space of vaults is freed. All is 0 before the first cycle.
+/// Garbage collection metrics. All are 0 before the first run.
 fn show_sweeps(page: &Page, state: &State, vaults: &[(&str, VaultId)], now: Time) {
     let nothing = Sweep::default();
     let of = |number: &dyn Fn(&Sweep) -> f64| {

@@ -1,18 +1,18 @@
-//! The metrics in one answer, made when somebody asks. So vaults and workers that no longer exist disappear.
+//! The metrics of one scrape, built on demand so that series of removed vaults and workers disappear.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use prometheus::core::Collector;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TextEncoder};
 
-/// A registry that lives as long as one answer.
+/// A registry that lives for one scrape.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     registry: Registry,
     left_out: [AtomicU64; LeftOut::ALL.len()],
 }
 
-/// Things that have series of their own, as far as there is room.
+/// Kinds of objects whose series are capped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeftOut {
     Vaults,
@@ -39,7 +39,7 @@ pub(super) fn float(number: impl TryInto<u64>) -> f64 {
     number.try_into().unwrap_or(u64::MAX) as f64
 }
 
-/// Milliseconds, also before some moment, as seconds.
+/// Converts signed milliseconds to seconds.
 #[expect(clippy::cast_precision_loss, reason = "numbers of Prometheus are floats")]
 pub(super) fn seconds(ms: i64) -> f64 {
     ms as f64 / 1000.0
@@ -50,7 +50,7 @@ pub(super) fn fact(is_so: bool) -> f64 {
 }
 
 impl Page {
-    /// What goes up and down, by labels; nothing where there are no rows.
+    /// Adds a labelled gauge family. A family without rows is omitted.
     pub(super) fn gauges<'r, const N: usize>(
         &self,
         name: &str,
@@ -64,7 +64,7 @@ impl Page {
         }
     }
 
-    /// What only goes up, by labels.
+    /// Adds a labelled counter family.
     pub(super) fn counts<'r, const N: usize>(
         &self,
         name: &str,
@@ -86,7 +86,7 @@ impl Page {
         self.left_out[what as usize].store(count as u64, Relaxed);
     }
 
-    /// In Prometheus' text format (version 0.0.4), with what was left out.
+    /// Renders Prometheus' text format (version 0.0.4), including the number of objects left without series.
     pub(super) fn text(self) -> String {
         let left_out = self.left_out.each_ref().map(|count| count.load(Relaxed));
         self.gauges(
@@ -106,7 +106,7 @@ impl Page {
     }
 }
 
-/// A family that a registry shows from now on.
+/// Registers a family and returns it.
 pub(super) fn registered<C: Collector + Clone + 'static>(registry: &Registry, family: prometheus::Result<C>) -> C {
     let family = family.expect("names are constants");
     let added = registry.register(Box::new(family.clone()));
@@ -114,7 +114,7 @@ pub(super) fn registered<C: Collector + Clone + 'static>(registry: &Registry, fa
     family
 }
 
-/// All families of a registry, in Prometheus' text format (version 0.0.4).
+/// Renders a registry in Prometheus' text format (version 0.0.4).
 pub(super) fn encode(registry: &Registry) -> String {
     TextEncoder::new()
         .encode_to_string(&registry.gather())

@@ -1,4 +1,4 @@
-//! What the process uses, under the names that all programs have and every dashboard knows.
+//! Process resource usage, under Prometheus' standard `process_*` names.
 
 use super::page::{Page, float};
 
@@ -8,20 +8,20 @@ fn read(name: &str) -> Option<String> {
     std::fs::read_to_string(format!("{SELF}/{name}")).ok()
 }
 
-/// The fields of `/proc/self/stat` after the program's name, which may contain spaces. The first one is number three in the manual.
+/// Field `number` of `/proc/self/stat`, numbered as in proc(5). Parsing starts at field 3, because the program's name may contain spaces.
 fn field(stat: &str, number: usize) -> Option<f64> {
     let (_, rest) = stat.rsplit_once(") ")?;
     rest.split(' ').nth(number - 3)?.parse().ok()
 }
 
-/// When the machine was started, seconds since 1970.
+/// The host's boot time, in Unix seconds.
 fn booted() -> Option<f64> {
     let stat = std::fs::read_to_string("/proc/stat").ok()?;
     let line = stat.lines().find_map(|line| line.strip_prefix("btime "))?;
     line.trim().parse().ok()
 }
 
-/// The families, in Prometheus' text format. What the system does not tell is left out.
+/// Renders the process metrics in Prometheus' text format. Unavailable values are omitted.
 pub(in crate::rpc) fn text() -> String {
     let page = Page::default();
     page.gauges(

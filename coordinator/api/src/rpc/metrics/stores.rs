@@ -1,4 +1,4 @@
-//! How far each store of a vault is, as metrics. They are there whether a copy job ever ran or not. A vault's only store has everything.
+//! Replication lag metrics for each store of a vault. They exist even if no copy job ever ran. A vault's only store has no lag.
 
 use tresor_vocabulary::ids::VaultId;
 
@@ -9,13 +9,12 @@ use crate::state::entry::Time;
 use crate::state::stores::FIRST_STORE;
 use crate::view::stores::state_text;
 
-/// A store, and how far it is.
 struct Row<'s> {
     vault: &'s str,
     url: &'s str,
     state: &'static str,
     behind: Behind,
-    /// When it was read last, or added.
+    /// When the store was last fully read, or else added.
     read: Time,
 }
 

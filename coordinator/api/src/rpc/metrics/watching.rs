@@ -1,4 +1,4 @@
-//! What a coordinator does for its metrics between scrapes, and how it answers one.
+//! Collects metrics in the background, and answers scrapes and health probes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,24 +16,24 @@ use crate::node::handle::Standing;
 use crate::rpc::context::Services;
 use crate::rpc::http::Watched;
 
-/// Between two counts of all items at least: nobody scrapes more often than every few seconds.
+/// Minimum interval between two counts of all items. Scrapes are not more frequent than that.
 const EVERY: Duration = Duration::from_secs(5);
-/// Counting may use one part in this many of the time. A million points take a third of a second, so there is a count every seven seconds.
+/// Counting may use 1/`SHARE` of the time. A million points take a third of a second, which gives a count every seven seconds.
 const SHARE: u32 = 20;
 const FOLDER_EVERY: Duration = Duration::from_secs(15);
-/// How long the node has to say how it stands.
+/// Timeout for the node's status query.
 const STANDING_TIME: Duration = Duration::from_secs(2);
-/// Entries that may be committed and not applied: a few moments of a busy cluster. More is a member that catches up.
+/// Maximum committed but unapplied entries of a ready member: a few moments of a busy cluster. With more, it is catching up.
 const BEHIND_MAX: u64 = 10_000;
-/// Files of the folder that are looked at: its database has some hundred.
+/// Maximum directory entries to scan. The database has a few hundred files.
 const FILES_MAX: usize = 10_000;
 
-/// The last elected leader and its term. If the same one is elected again, it was lost in between.
+/// The last elected leader and its term. Re-election of the same member counts as a change.
 #[derive(Debug, Default)]
 struct Elected(Option<(MemberId, u64)>);
 
 impl Elected {
-    /// Whether somebody was elected since. That nobody leads, as between any two leaders, is no change of its own.
+    /// Whether a new election was won since the last call. A period without a leader is not a change by itself.
     fn learns(&mut self, lead: Leadership) -> bool {
         let now = lead.leader.map(|leader| (leader, lead.term));
         let is_news = now.is_some() && now != self.0;
@@ -49,11 +49,11 @@ pub(crate) struct Watching {
     pub services: Services,
     pub metrics: Arc<Metrics>,
     pub around: Around,
-    /// Numbers of others in this process, in the same format.
+    /// Renders other metrics of this process, in the same format.
     pub beside: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 
-/// Whether a member is of use to who asks it.
+/// The readiness check: a leader is known, and this member has caught up with the log.
 pub(crate) fn is_ready(standing: &Standing, has_leader: bool) -> Result<(), &'static str> {
     if !has_leader {
         return Err("no leader is known");
@@ -66,7 +66,7 @@ pub(crate) fn is_ready(standing: &Standing, has_leader: bool) -> Result<(), &'st
 
 impl Watched for Watching {
     fn is_alive(&self) -> Result<(), String> {
-        // A process that answers lives, because the node's thread ends the process if it cannot go on.
+        // Answering proves liveness, because the node's thread ends the process if it cannot go on.
         Ok(())
     }
 
@@ -114,7 +114,7 @@ impl Watching {
         }
     }
 
-    /// Counts what is counted between scrapes, until `stop`.
+    /// Runs the background collectors until `stop`.
     pub(crate) async fn run(self, stop: CancellationToken) {
         tokio::select! {
             () = async { tokio::join!(self.follow_lead(), self.count(), self.look_at_folder()); } => {}
@@ -159,7 +159,7 @@ impl Watching {
         }
     }
 
-    /// Counts all items; answers how long the state was held for it.
+    /// Counts all items, and returns how long the state lock was held.
     async fn count_fleet(&self) -> Duration {
         let services = self.services.clone();
         let shows_items = self.metrics.shows_items;
@@ -212,12 +212,12 @@ fn count(services: &Services, shows_items: bool) -> Option<(Fleet, Duration)> {
         if let Some(fleet) = whole {
             return Some((fleet, held));
         }
-        // Others who wait for the state get it first, and for longer.
+        // Yield the state lock to other users for most of the time.
         std::thread::sleep(took * 4);
     }
 }
 
-/// What a folder takes, and what is left where it is.
+/// Measures a directory's size and the free space of its file system.
 fn room(folder: &Path) -> Option<Room> {
     let seen = rustix::fs::statvfs(folder).ok()?;
     let (mut used, mut files) = (0, 0);
@@ -228,7 +228,7 @@ fn room(folder: &Path) -> Option<Room> {
             if files > FILES_MAX {
                 break;
             }
-            // Rows that disappear meanwhile are not counted.
+            // Files deleted during the scan are skipped.
             match entry.metadata() {
                 Ok(found) if found.is_dir() => folders.push(entry.path()),
                 Ok(found) => used += found.len(),
