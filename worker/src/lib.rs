@@ -4,22 +4,20 @@
 //!
 //! # Where to start
 //!
-//! **A backup begins in `worker/pipeline/src/backup/pipeline.rs`**, with [`backup::run`]: it opens a session, has the disks read, and
-//! commits the point. What it calls follows the way of the bytes: `backup/read.rs`, `segment.rs`, `frames.rs` and
-//! `packer.rs`. The packer hands packs to the crate `storage`, which puts them into the store.
+//! **A backup begins in `worker/pipeline/src/backup/pipeline.rs`**, with [`backup::run`]. It opens a session, reads the disks, and commits
+//! the point. The data flows through `backup/read.rs`, `segment.rs`, `frames.rs` and `packer.rs`.
+//! The packer hands packs to the crate `storage`, which uploads them.
 //!
 //! A restore begins in `worker/pipeline/src/restore/disks.rs`, with [`restore::run_disks`].
 //!
-//! Both read a disk through [`source`], write one through [`sink`], and ask [`control`] who may write and when a point
-//! counts. [`agent`] calls them for a coordinator, and asks an [`index`] what the vault has already. [`home`] makes
-//! vaults and reads them without a coordinator. [`metrics`] counts what the pipelines do. [`sweep`] does the
-//! garbage collection. [`copies`] brings each of several stores what it lacks.
+//! The pipelines read disks through [`source`], write them through [`sink`], and ask [`control`] who may write and when a point commits.
+//! [`agent`] calls them for a coordinator, and asks an [`index`] which chunks the vault has. [`home`] creates and reads vaults without a
+//! coordinator. [`metrics`] counts the pipelines' work. [`sweep`] does garbage collection, and [`copies`] does replication.
 //!
 //! # Attempts
 //!
-//! A worker renews a lease at once, and then with every heartbeat. It opens a vault only if the header has the BLAKE3 hash that the log
-//! knows. It deletes a manifest only if the log certainly refused its report. If an earlier try got no answer, it first looks the result
-//! up.
+//! A worker renews a lease at once, and then with every heartbeat. It opens a vault only if the header has the BLAKE3 hash that the log knows.
+//! It deletes a manifest only if the log certainly refused its report. If an earlier try got no reply, it first looks up the result.
 //!
 //! A lease carries its job's limit, and workers learn of changed limits within a second. Reporting a job log delays no job, and delays a
 //! shutdown by at most three seconds.

@@ -1,5 +1,5 @@
-//! Decides who may call. The listener recognises the cluster's workers by their certificates. This module refuses
-//! workers that the cluster has removed, before their certificates end.
+//! Authorises calls between workers. The listener authenticates the cluster's workers by their certificates.
+//! This module refuses removed workers whose certificates have not expired yet.
 
 use std::collections::HashSet;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -9,19 +9,19 @@ use tresor_proto::tls::{PeerCertificate, PeerInfo, Revocations, Role};
 use tresor_proto::v1::ErrorInfo;
 use tresor_vocabulary::ids::WorkerId;
 
-/// Who is refused. Clones share it.
+/// The ids of removed workers. Clones share the set.
 #[derive(Debug, Clone, Default)]
 pub struct Revoked(Arc<RwLock<HashSet<u64>>>);
 
 impl Revoked {
-    /// Refuses these from now on. A removal is for good, so what was refused before stays.
+    /// Refuses these workers from now on. A removal is permanent, so earlier entries stay.
     pub fn add(&self, workers: impl IntoIterator<Item = u64>) {
         // A panic elsewhere cannot leave a set half written.
         let mut revoked = self.0.write().unwrap_or_else(PoisonError::into_inner);
         revoked.extend(workers);
     }
 
-    /// All of them, in order.
+    /// Returns the ids in ascending order.
     pub fn all(&self) -> Vec<u64> {
         let revoked = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let mut all: Vec<u64> = revoked.iter().copied().collect();
@@ -29,12 +29,12 @@ impl Revoked {
         all
     }
 
-    /// The message of a worker of the cluster; nobody else has a say here.
+    /// Returns the message if the caller is a worker of the cluster, and refuses all other callers.
     pub fn check<T>(&self, request: Request<T>) -> Result<T, Status> {
         Ok(self.check_who(request)?.1)
     }
 
-    /// As [`Self::check`], with who it is.
+    /// Like [`Self::check`], but also returns the caller.
     pub fn check_who<T>(&self, request: Request<T>) -> Result<(WorkerId, T), Status> {
         let peer = PeerInfo::of(&request).and_then(PeerInfo::name);
         let worker = peer.filter(|name| name.role == Role::Worker);
@@ -54,7 +54,7 @@ impl Revocations for Revoked {
     }
 }
 
-/// What another worker is told. It decides by the kind.
+/// An error status for another worker, which acts on `kind`.
 pub fn refused(kind: &str, why: impl Into<String>) -> Status {
     ErrorInfo {
         kind: kind.to_owned(),

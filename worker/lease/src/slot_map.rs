@@ -1,4 +1,4 @@
-//! The slot map as a value: which worker answers for which share of the chunk ids.
+//! The slot map: which worker owns which shard of the chunk ids.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use tresor_vocabulary::ids::{SessionId, WorkerId};
 
 use crate::port::Life;
 
-/// Owners of a map: more workers than this are in no cluster.
+/// No cluster has more workers than this.
 const OWNERS_MAX: usize = 1 << 16;
 /// Open sessions that a map may name: several for each permit of each worker.
 const SESSIONS_MAX: usize = 1 << 20;
@@ -28,29 +28,29 @@ fn malformed(why: impl Into<String>) -> MapError {
 pub struct SlotOwner {
     pub worker: WorkerId,
     pub name: String,
-    /// `host:port` at which it answers.
+    /// The `host:port` on which the owner listens.
     pub serves: String,
-    /// The life that they were granted to.
+    /// The incarnation to which the slots were granted.
     pub life: Life,
 }
 
-/// The right to answer for a slot.
+/// Ownership of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Grant {
-    /// Whose, as an index of [`SlotMap::owners`].
+    /// An index into [`SlotMap::owners`].
     pub owner: usize,
     /// The log index of the grant. Requests name it.
     pub epoch: u64,
-    /// Since which grant the owner has had it without a break.
+    /// The epoch since which the owner has held the slot without interruption.
     pub since: u64,
 }
 
 /// The map at one index of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotMap {
-    /// The newest grant.
+    /// The epoch of the newest grant.
     pub version: u64,
-    /// Where it was read: sessions with a lower number are over unless they are in `open`.
+    /// The log index at which the map was read. Sessions with a lower number have ended unless they are in `open`.
     pub applied: u64,
     pub open: BTreeSet<SessionId>,
     pub owners: Vec<SlotOwner>,
@@ -58,7 +58,7 @@ pub struct SlotMap {
 }
 
 impl SlotMap {
-    /// Of a cluster in which nobody answers for slots.
+    /// A map in which no slot has an owner.
     pub fn empty() -> Self {
         Self {
             version: 0,
@@ -110,7 +110,7 @@ impl SlotMap {
         })
     }
 
-    /// Whether nobody has a slot: then every worker keeps an index of its own.
+    /// Whether no slot has an owner. Then every worker keeps its own index.
     pub fn is_empty(&self) -> bool {
         self.grants.iter().all(Option::is_none)
     }
@@ -124,12 +124,11 @@ impl SlotMap {
         self.grants.get(usize::from(slot)).copied().flatten()
     }
 
-    /// The grant under which `id` is answered for.
     pub fn grant_of(&self, id: &ChunkId) -> Option<Grant> {
         self.grant(slot_of(id))
     }
 
-    /// What a worker has in this life.
+    /// The slots granted to this incarnation of a worker.
     pub fn of(&self, worker: WorkerId, life: Life) -> impl Iterator<Item = (u16, Grant)> {
         let owner = self
             .owners
@@ -141,7 +140,7 @@ impl SlotMap {
         })
     }
 
-    /// The worker that lists a vault's packs for all owners with a grant of `wave`: the first of them.
+    /// The worker that lists a vault's packs for all owners with grants since `wave`: the one with the lowest id.
     pub fn lister(&self, wave: u64) -> Option<&SlotOwner> {
         let of_wave = self.grants.iter().flatten().filter(|grant| grant.since == wave);
         of_wave
@@ -150,14 +149,14 @@ impl SlotMap {
     }
 }
 
-/// What a commit says of the index.
+/// How a commit used the shared index.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IndexUse {
-    /// Slots whose answers it stands on.
+    /// Slots on whose answers the commit relies.
     pub slots: SlotSet,
-    /// The map under which they all stand.
+    /// The version of the slot map under which all those answers are valid.
     pub version: u64,
-    /// Slots that did not take an insert: they lack entries of this session.
+    /// Slots that missed an insert, and so lack entries of this session.
     pub missing: SlotSet,
 }
 

@@ -30,11 +30,11 @@ use tresor_storage::throttle::Rates;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::failure::Kind;
 
-/// Shortest and longest of a lease's terms and of the time between beats: what is outside was not meant.
+/// Plausible range for a lease's term and for the heartbeat interval.
 const LEASES: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
 const VAULTS_MAX: usize = 1 << 16;
 const DISKS_MAX: usize = 1024;
-/// Machines of one job.
+/// VMs per job.
 const MACHINES_MAX: usize = 1024;
 
 fn unreadable(why: impl Into<String>) -> CallError {
@@ -51,7 +51,7 @@ fn array<const N: usize>(what: &str, bytes: &[u8]) -> Result<[u8; N], String> {
         .map_err(|_| format!("{what} has {} bytes, not {N}", bytes.len()))
 }
 
-/// None where there are no bytes.
+/// Returns `None` for empty input.
 fn some_array<const N: usize>(what: &str, bytes: &[u8]) -> Result<Option<[u8; N]>, String> {
     let some = (!bytes.is_empty()).then(|| array(what, bytes));
     some.transpose()
@@ -155,10 +155,7 @@ pub fn report_look(
     }
 }
 
-/// Reads the answer to a request for work. A lease that cannot be read is an offer too: its job is to go elsewhere.
-///
-/// # Errors
-/// If a lease has no id.
+/// Decodes the reply to a poll for work. An unreadable lease is an offer too, so that its job can go elsewhere. Fails if a lease has no id.
 pub fn offer(message: v1::NextLeaseResponse) -> Result<Option<Offer>, CallError> {
     let Some(message) = message.lease else {
         return Ok(message.look.map(|mut look| {
@@ -206,10 +203,7 @@ fn lease(id: LeaseId, message: v1::Lease) -> Result<Lease, Failure> {
     })
 }
 
-/// Reads what a coordinator says of a vault.
-///
-/// # Errors
-/// Which field is malformed.
+/// Decodes the vault of a lease. The error names the malformed field.
 pub fn lease_vault(message: v1::LeaseVault) -> Result<LeaseVault, String> {
     let lists = sweep::lists(&message);
     let claimed = message.claim != 0;
@@ -315,7 +309,7 @@ fn backup_work(work: v1::BackupWork) -> Result<BackupWork, String> {
         allow_backing: work.allow_backing,
         helpers: work.helpers,
         machine: work.machine.map(machine::machine_work).transpose()?,
-        // None of them has others, so this ends.
+        // Group members have no nested groups, so the recursion ends.
         together: work.together.into_iter().map(backup_work).collect::<Result<_, _>>()?,
     })
 }
@@ -387,7 +381,7 @@ fn rates(limit: &v1::Limit) -> Rates {
     Rates {
         upload: limit.upload,
         download: limit.download,
-        // Thousandths.
+        // `Rates` counts thousandths of a request.
         requests: limit.requests.map(|requests| u64::from(requests) * 1000),
         concurrency: limit.concurrency,
     }
@@ -450,7 +444,7 @@ fn point_made(made: &PointMade) -> v1::PointMade {
         time: made.time.clone(),
         manifest: made.manifest.to_vec().into(),
         consistency: made.consistency.word().to_owned(),
-        // None: this worker used its own index, and its answers are as durable as the packs.
+        // No slots: this worker used its own index, whose answers are as durable as the packs.
         slots: match made.index.slots.is_empty() {
             true => Default::default(),
             false => made.index.slots.to_bytes().to_vec().into(),
@@ -482,7 +476,7 @@ pub fn fail(id: LeaseId, failure: &Failure) -> v1::FailRequest {
     }
 }
 
-/// Puts the pieces of a catalogue together.
+/// Reassembles a catalogue from its pieces.
 #[derive(Debug)]
 pub struct Catalogue {
     content: CatalogueContent,

@@ -1,4 +1,4 @@
-//! Asks the coordinator on behalf of an attempt, until somebody stops it.
+//! Calls the coordinator on behalf of an attempt, until the attempt is stopped.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::port::{CallError, Coordinator, LeaseId};
 use super::progress::Stop;
 use crate::error::WorkerError;
 
-/// What it takes to ask for an attempt. Clones ask for the same one.
+/// An attempt's handle to the coordinator. Clones act for the same attempt.
 #[derive(Clone)]
 pub(crate) struct Asking {
     pub(crate) coordinator: Arc<dyn Coordinator>,
@@ -17,7 +17,7 @@ pub(crate) struct Asking {
 }
 
 impl Asking {
-    /// Waits for `work` unless the attempt is stopped before; for what no pipeline steers.
+    /// Awaits `work` unless the attempt is stopped first. For work outside the pipelines, which handle cancellation themselves.
     pub(crate) async fn unless_stopped<T, E: Into<JobError>>(
         &self,
         work: impl Future<Output = Result<T, E>>,

@@ -13,39 +13,39 @@ use crate::live::LiveConfig;
 use crate::metrics::Metrics;
 use crate::slots::{Slots, SlotsConfig};
 
-/// Most jobs at a time: each may hold some hundred megabytes.
+/// Maximum number of concurrent jobs. Each may use a few hundred megabytes.
 pub const PERMITS_MAX: u32 = 64;
 
-/// How an agent works.
+/// The settings of a worker's agent.
 #[derive(Clone)]
 pub struct AgentConfig {
-    /// Its folder: a lock, and the chunk indexes. One process of a machine has it.
+    /// The worker's directory, with a lock and the chunk indexes. Only one process may use it.
     pub folder: PathBuf,
-    /// This host, as it is named in claims and registered.
+    /// The host name used in claims and in the registration.
     pub host: String,
     /// The program and its version.
     pub version: String,
     /// Labels, by which items choose their workers.
     pub labels: BTreeMap<String, String>,
-    /// Jobs that it runs at a time, 1 to [`PERMITS_MAX`].
+    /// Number of concurrent jobs, 1 to [`PERMITS_MAX`].
     pub permits: u32,
-    /// Prefixes of the store URLs that it reaches; none: all.
+    /// Prefixes of the store URLs that this worker can reach; empty means all.
     pub reaches: Vec<String>,
-    /// How much of the machine one job uses.
+    /// How much of the host's resources one job uses.
     pub effort: Effort,
-    /// How long running jobs may go on after somebody stops the agent. With zero they stop at once. The next attempt uses what they stored.
+    /// How long running jobs may continue after a shutdown request. Zero stops them at once. The next attempt reuses what they stored.
     pub finish_time: Duration,
-    /// It runs jobs; else it only answers for slots of the index.
+    /// Whether the worker runs jobs. Otherwise it only serves index slots.
     pub jobs: bool,
-    /// Where it stands, for people and placement; may be empty.
+    /// The worker's region, for display and job placement; may be empty.
     pub region: String,
-    /// How it takes part in the index that workers share; none: it keeps one of its own.
+    /// Settings for the shared index. With `None` the worker keeps its own index.
     pub slots: Option<SlotsConfig>,
-    /// Where what it does is counted.
+    /// The metrics that the agent updates.
     pub metrics: Arc<Metrics>,
-    /// How it backs up machines that run on its host; none: it sees none.
+    /// Settings for backups of this host's VMs. With `None` the worker sees no VMs.
     pub machines: Option<LiveConfig>,
-    /// Where processes come from that outlive it; none: it does nothing apart that needs one.
+    /// How to spawn processes that outlive the worker. With `None` the worker does no detached work that needs one.
     pub apart: Option<Apart>,
 }
 

@@ -1,8 +1,8 @@
-//! The port of the pipelines over one lease: its session is open already, its commit is the report of the attempt.
+//! Implements the pipelines' `Control` port for one lease. The session is already open, and the commit is the attempt's report.
 //!
-//! Two things fence a backup: the vault's claims, which say whether this cluster may write at all, and the epoch of the lease, which says whether this
-//! attempt may. The manifest is put, then the claims are listed, then the coordinator is asked. It shows the point in the same log entry that ends
-//! the lease, so of all attempts that ever ran at most one is shown.
+//! Two things fence a backup. The vault's claims say whether this cluster may write at all. The lease's epoch says whether this attempt may.
+//! The worker writes the manifest, then lists the claims, then reports to the coordinator. The log entry that publishes the point also ends
+//! the lease, so at most one attempt of a job is ever published.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -40,27 +40,27 @@ pub(crate) struct LeaseControl {
     pub(super) claim: ListedClaim,
     pub(super) lease: LeaseId,
     pub(super) reports: super::store_reports::StoreReports,
-    /// What the lease knows to be damaged.
+    /// The known damage, according to the lease.
     pub(super) damage: Arc<Damage>,
     pub(super) session: Session,
-    /// What the log knew of the vault's lists when it gave the lease.
+    /// The vault's pack lists as the log knew them when it granted the lease.
     pub(super) lists: LogLists,
-    /// The newest pack that each of several stores has by the log.
+    /// The newest pack of each store of a replicated vault, according to the log.
     pub(super) newest: Vec<(u16, PackId)>,
     pub(super) pins: Vec<PointId>,
     pub(super) findings: u64,
-    /// Points that were found harmed before the attempt began to read.
+    /// Points found damaged before the attempt began to read.
     pub(super) harmed: OnceLock<Vec<PointId>>,
-    /// The index that workers share, if they do.
+    /// The shared index, if there is one.
     pub(super) routed: Option<Routed>,
     pub(super) meter: Meter,
     pub(super) begun: Instant,
     pub(super) activity: Arc<Activity>,
     pub(super) stop: Stop,
-    /// Nobody waits for the answer of the coordinator any more.
+    /// Cancelled to stop waiting for the coordinator's reply.
     pub(super) give_up: CancellationToken,
     pub(super) is_open: AtomicBool,
-    /// The claims were looked at when the attempt began.
+    /// The claims were checked when the attempt began.
     pub(super) has_claim: AtomicBool,
 }
 
@@ -69,12 +69,12 @@ impl LeaseControl {
         check_all_claims(&self.vault, self.claim).await
     }
 
-    /// ◆ A log that was put back to an older state of itself gives leases with numbers that it gave before. Then a catalogue of ours is later than this
-    /// lease, or the log does not know a list of ours, and nothing is written. A catalogue that another lease has put since this one was given looks the
-    /// same: the next attempt has a later number.
+    /// ◆ A log that was rolled back reuses lease numbers. Then one of our catalogues is newer than this lease, or the log lacks one of our pack
+    /// lists. In both cases the attempt writes nothing. A catalogue that another lease wrote after this one was granted looks the same, but the
+    /// next attempt gets a higher number.
     ///
-    /// Once, and at the beginning of the attempt: what is put later comes of a later lease as a matter of course. The store may be far away, so the claims are
-    /// looked at with the same turn.
+    /// Call this once, when the attempt begins, because later objects normally come from later leases. The claims are checked concurrently,
+    /// because the store may have high latency.
     pub(crate) async fn check_log(&self) -> Result<(), ControlError> {
         let session = self.session.session;
         let catalogues = async {
@@ -100,8 +100,8 @@ impl LeaseControl {
         Ok(())
     }
 
-    /// ◆ Each store still has the newest pack that it had. If somebody has set a store back, it lacks more than that, and nothing counts as whole there. Then the
-    /// next attempt writes to the others.
+    /// ◆ Checks that each store still has its newest known pack. A store that was rolled back lacks more than that pack, so nothing in it counts
+    /// as complete. The next attempt then writes to the other stores.
     async fn check_stores(&self) -> Result<(), ControlError> {
         let Some(copies) = self.vault.copies().filter(|_| holds(Rule::Newest)) else {
             return Ok(());
@@ -122,7 +122,7 @@ impl LeaseControl {
             );
             match told.await.result {
                 Ok(()) => return Err(error),
-                // No other store is whole, so there is nothing better.
+                // No other store is in sync, so this one is the best available.
                 Err(CallError::Refused { why, .. }) => tracing::error!(%error, why, "going on with this store"),
                 Err(error) => return Err(ControlError::Unanswered(error.to_string())),
             }
@@ -130,7 +130,7 @@ impl LeaseControl {
         Ok(())
     }
 
-    /// What the log is to hear of a point whose manifest is put.
+    /// Builds the report on a point whose manifest is written.
     pub(super) async fn made(
         &self,
         commit: &Commit,
@@ -140,11 +140,11 @@ impl LeaseControl {
         if commit.session != self.session.session {
             return Err(ControlError::Closed(commit.session));
         }
-        // If a taker's listing missed the manifest, this listing sees the taker.
+        // If a new owner's listing missed the manifest, this listing sees the new owner's claim.
         self.check_claim().await.map_err(left)?;
         let index = match routed {
             None => IndexUse::default(),
-            // ◆ What moved is asked again before the log is asked at all.
+            // ◆ If slots have moved, their ids are looked up again before anything is reported to the log.
             Some(routed) => routed
                 .index_use()
                 .ok_or_else(|| ControlError::Moved(String::from("the newest map says so")))?,
@@ -160,7 +160,7 @@ impl LeaseControl {
         })
     }
 
-    /// Ends the lease with what was made: `point` is of it, and tells whether the log has it.
+    /// Completes the lease with `outcome`. `point` is one of its points, and serves to check whether the log accepted the report.
     pub(super) async fn tell(
         &self,
         outcome: Outcome,
@@ -198,26 +198,26 @@ impl LeaseControl {
         let error = match answer.result {
             Ok(()) => return Ok(()),
             Err(error) if answer.was_unclear => match error {
-                // An earlier try may have been taken. It is answered the same again for as long as that is remembered; but an acknowledged point must not
-                // hang on how long that is, so the log is asked. What it does not have now it will never have: the epoch is over.
+                // An earlier try may have been accepted. The coordinator repeats its reply only while it remembers it, and an acknowledged
+                // point must not depend on that. So ask the log. The epoch is over, so a point that is missing now stays missing.
                 CallError::Refused { kind: Kind::Fenced, .. } => match self.is_logged(point).await {
                     Ok(true) => return Ok(()),
                     Ok(false) => error,
                     Err(unclear) => return Err(unclear),
                 },
-                // An earlier try of the same report would be answered as done if it was taken, and slots never move back: it never will be.
+                // An accepted earlier try would be answered as done. Slots never move back, so that try can never be accepted later.
                 error @ CallError::Moved(_) => error,
-                // Says nothing of the earlier try, which may be taken even after this: the manifest stays.
+                // This error says nothing about the earlier try, which may still be accepted. So the manifest stays.
                 error => {
                     return Err(ControlError::Unanswered(error.to_string()));
                 }
             },
             Err(error) => error,
         };
-        // A point that is refused is deleted; but not one that a taker may have found and counted since it was put. A taker whose claim comes between this
-        // look and the deletion may count it, and finds its manifest gone later. That loses nothing that anybody was promised: the log of the holder
-        // refused the point, so it never was one, and the taker's next backup of the item finds its parent gone, reports that, and makes a whole point
-        // (which refers to nothing of it). To delete nothing instead would leave a point that the log refused where every later taker counts it.
+        // A refused point is deleted, unless a new owner may have adopted it. A new owner whose claim lands between this check and the
+        // deletion may adopt the point and later miss its manifest. That loses nothing acknowledged, because our log refused the point.
+        // The new owner's next backup of the item reports the missing parent, and makes a full point that does not refer to it.
+        // Never deleting would leave a refused point that every later owner adopts.
         self.check_claim().await.map_err(left)?;
         Err(match error {
             CallError::Refused { kind, why, hint } => ControlError::Refused { kind, why, hint },
@@ -238,7 +238,7 @@ impl LeaseControl {
     }
 }
 
-/// Of a commit under a claim that was outranked: nobody here may delete what the taker may count on.
+/// Maps the error of a commit whose claim was outranked. This worker must not delete objects on which the new owner may rely.
 fn left(error: ControlError) -> ControlError {
     match error {
         ControlError::Fenced { holder, since } => ControlError::Left { holder, since },
@@ -246,7 +246,7 @@ fn left(error: ControlError) -> ControlError {
     }
 }
 
-/// What was made, for whoever waits for it.
+/// The report for clients that wait for the job.
 pub(super) fn report(commit: &Commit) -> v1::Report {
     let disk = |disk: &ManifestDisk| v1::DiskReport {
         name: disk.name.clone(),
@@ -264,7 +264,7 @@ pub(super) fn report(commit: &Commit) -> v1::Report {
 
 #[async_trait]
 impl Control for LeaseControl {
-    /// The lease's session, once. It was opened, with its pins, in the entry of the log that gave the lease.
+    /// Returns the lease's session, only once. The log entry that granted the lease also opened the session, with its pins.
     async fn open_session(&self, request: OpenSession) -> Result<Session, ControlError> {
         if let Some(point) = request.pins.iter().find(|point| !self.pins.contains(point)) {
             return Err(ControlError::NotLeased(format!("it does not pin point {point}")));
@@ -272,7 +272,7 @@ impl Control for LeaseControl {
         if self.is_open.swap(true, Ordering::Relaxed) {
             return Err(ControlError::NotLeased(String::from("its session was opened before")));
         }
-        // A disk is not read for a vault that another cluster has taken over.
+        // Do not read a disk for a vault that another cluster has taken over.
         if request.writes && !self.has_claim.load(Ordering::Relaxed) {
             self.check_claim().await?;
         }
@@ -294,6 +294,6 @@ impl Control for LeaseControl {
         self.pins.clone()
     }
 
-    /// The log closes it with the end of the lease.
+    /// The log closes the session when the lease ends.
     async fn close_session(&self, _: SessionId) {}
 }

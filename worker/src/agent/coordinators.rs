@@ -36,7 +36,7 @@ impl StoredCluster {
         }
     }
 
-    /// Reads it from beside an identity.
+    /// Reads `cluster.json` from the directory that holds the worker's identity.
     pub(super) fn load(folder: &Path) -> Result<Self, ControlError> {
         let path = folder.join(FILE);
         let text = files::read(&path)?.ok_or_else(|| files::damaged(&path, "missing beside the worker's identity"))?;
@@ -56,7 +56,7 @@ impl StoredCluster {
     }
 }
 
-/// The coordinators of a worker's cluster, of which it hears in what they answer.
+/// The coordinators of a worker's cluster. Their replies keep the addresses up to date.
 #[derive(Debug, Clone)]
 pub struct Coordinators {
     connector: Connector,
@@ -67,9 +67,9 @@ pub struct Coordinators {
 struct Kept {
     folder: PathBuf,
     name: String,
-    /// The addresses from the start command. They stay beside those from the cluster, because they may be the only way from here.
+    /// The addresses from the start command. They are kept beside the cluster's, because only they may be reachable from this host.
     given: Vec<String>,
-    /// The newest addresses, as the file has them. None of them if that is unknown.
+    /// The newest addresses, as saved in the file. Empty if the file's content is unknown.
     heard: Mutex<Vec<String>>,
     /// Held while the file is written, so that the newest addresses are written last.
     writing: Mutex<()>,
@@ -92,7 +92,7 @@ impl Coordinators {
 }
 
 impl Kept {
-    /// First the address that answers now, then the newest ones, then those from the start command.
+    /// Orders the addresses: the connected one, then the newest ones, then those from the start command.
     fn all(&self, heard: &[String], connected: Option<&str>) -> Vec<String> {
         let first = connected.filter(|address| heard.iter().chain(&self.given).any(|other| other == address));
         let mut all: Vec<String> = first.map(str::to_owned).into_iter().collect();
@@ -108,7 +108,7 @@ impl Kept {
     fn write(&self) {
         let _turn = lock(&self.writing);
         let heard = lock(&self.heard).clone();
-        // An earlier write failed, or has written this already.
+        // An earlier write failed and cleared the list.
         if heard.is_empty() {
             return;
         }
@@ -117,7 +117,7 @@ impl Kept {
                 error = chain(&error),
                 "could not save the addresses of the coordinators"
             );
-            // The next answer tries again.
+            // The next reply triggers another write.
             lock(&self.heard).clear();
         }
     }
@@ -150,7 +150,7 @@ impl Channels for Coordinators {
         drop(heard);
         tracing::info!(?coordinators, "saved the new addresses of the coordinators");
         let kept = Arc::clone(&self.kept);
-        // This waits for the disk. If the worker stops earlier, it hears the addresses again.
+        // The write blocks. If the worker stops before it ends, the worker learns the addresses again later.
         drop(tokio::task::spawn_blocking(move || kept.write()));
     }
 }

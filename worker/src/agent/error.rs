@@ -6,32 +6,32 @@ use tresor_vocabulary::failure::Kind;
 
 use crate::control::ControlError;
 
-/// Why an agent does not start. Once it runs it ends only when it is told to: a coordinator that is away is waited for.
+/// Why an agent cannot start. A running agent ends only on request, and waits for unreachable coordinators.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// Its folder cannot be used, or another process of this machine has it.
+    /// The worker's directory is unusable, or another process has locked it.
     #[error("could not use folder {} for the worker", path.display())]
     Folder {
-        /// The folder.
+        /// The worker's directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The I/O or lock error.
         source: ControlError,
     },
-    /// It may run no jobs.
+    /// The number of permits is out of range.
     #[error("a worker runs 1 to {max} jobs at a time, not {permits}")]
     Permits {
-        /// As configured.
+        /// The configured number.
         permits: u32,
-        /// The bound.
+        /// The highest allowed number.
         max: u32,
     },
-    /// It cannot answer other workers.
+    /// The server for other workers cannot start.
     #[error("could not answer other workers")]
     Slots(#[source] crate::slots::ServeError),
 }
 
 impl AgentError {
-    /// What helps.
+    /// Classifies the error by its remedy.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Folder { source, .. } => source.kind(),

@@ -1,7 +1,7 @@
-//! The port of the pipelines that back up the machines of one lease. Their points count together, in the one report that ends the lease.
+//! The `Control` port for the pipelines that back up the VMs of one lease. Their points commit together, in the report that ends the lease.
 //!
-//! A machine that is done waits in its commit until each of the others has put its manifest, too, or has failed. The last one reports, and all of them hear the
-//! answer. If slots of the index have moved, each asks its own ids again, and they meet once more.
+//! Each VM's commit waits until all other VMs have written their manifests or failed. The last one reports, and all receive the reply.
+//! If index slots have moved, each pipeline looks up its ids again, and they all meet once more.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -26,7 +26,7 @@ use crate::live::trust::lies;
 use crate::metrics::{CHANGES, Metrics};
 use crate::slots::Routed;
 
-/// A point that waits to count.
+/// A point that waits for the group's commit.
 struct Waiting {
     made: MachineMade,
     report: v1::Report,
@@ -34,13 +34,13 @@ struct Waiting {
 
 #[derive(Default)]
 struct State {
-    /// Machines that are still at work.
+    /// VMs whose backups are still running.
     open: BTreeSet<ItemId>,
     waiting: Vec<Waiting>,
     failed: Vec<(ItemId, Failure)>,
 }
 
-/// How a report was answered.
+/// The coordinator's reply to a report.
 #[derive(Debug, Clone)]
 enum Answer {
     Taken,
@@ -54,7 +54,7 @@ enum Answer {
         holder: String,
         since: String,
     },
-    /// Nobody knows whether it was taken.
+    /// It is unknown whether the report was accepted.
     Unclear(String),
 }
 
@@ -79,7 +79,7 @@ impl Answer {
     }
 }
 
-/// What the machines of a lease share.
+/// The commit state that the VMs of a lease share.
 pub(super) struct Together {
     control: Arc<LeaseControl>,
     state: Mutex<State>,
@@ -112,12 +112,12 @@ impl Together {
         }
         self.report_if_all_are_there().await;
         let answered = answers.wait_for(|(number, _)| *number > before).await;
-        // The sender lives as long as this does.
+        // `self` owns the sender, so the channel cannot close.
         let (_, answer) = answered.map(|answer| answer.clone()).unwrap_or((0, Answer::Taken));
         answer.result()
     }
 
-    /// Notes that a machine has no point, unless that is known: the others need not wait for it.
+    /// Records that a VM failed, so that the others do not wait for it. Does nothing if the VM has already finished.
     pub(super) async fn fail(&self, item: ItemId, failure: Failure) {
         {
             let mut state = lock(&self.state);
@@ -155,7 +155,7 @@ impl Together {
             Err(error) => Answer::of(error),
         };
         if matches!(answer, Answer::Moved(_)) {
-            // They come back.
+            // Each of these VMs will commit again.
             lock(&self.state).open = items;
         }
         self.answers.send_modify(|(number, last)| {
@@ -165,37 +165,37 @@ impl Together {
     }
 }
 
-/// A disk whose record of changes is compared with what was read.
+/// A disk whose dirty bitmap is checked against a full read.
 pub(super) struct Checked {
     pub(super) disk: String,
     pub(super) parent: Arc<Tree>,
-    /// What the record says.
+    /// The extents that the bitmap marks as dirty.
     pub(super) changes: Vec<Extent>,
 }
 
-/// How a disk was read: by its changes, or why all of it was.
+/// Describes how a disk was read: incrementally, or the reason for a full read.
 pub(super) fn how_read(why: Option<Why>) -> String {
     why.map_or_else(|| CHANGES.to_owned(), |why| why.to_string())
 }
 
-/// The port of one machine's pipeline.
+/// The `Control` port of one VM's pipeline.
 pub(super) struct MachineControl {
     pub(super) together: Arc<Together>,
     pub(super) item: ItemId,
-    /// Its name before those of its disks, where there are others.
+    /// The item's name as a prefix for disk names, if the lease has several VMs.
     pub(super) prefix: String,
     pub(super) routed: Option<Routed>,
     pub(super) harmed: Vec<PointId>,
     pub(super) less: String,
     pub(super) moment: Option<u64>,
     pub(super) read_all: bool,
-    /// Each disk, and why all of it was read.
+    /// Each disk, with the reason if it was read in full.
     pub(super) read: Vec<(String, Option<Why>)>,
     pub(super) left_out: Vec<(String, LeftOut)>,
     pub(super) warnings: Vec<String>,
-    /// What the point lacks beside disks, a sentence each.
+    /// Anything other than disks that the point lacks, one sentence each.
     pub(super) lacks: Vec<String>,
-    /// Bytes that were read to check the record of changes.
+    /// Bytes read to check the dirty bitmap.
     pub(super) bytes_sampled: u64,
     pub(super) checked: Vec<Checked>,
     pub(super) nodes: Arc<dyn NodeSource>,
@@ -203,7 +203,7 @@ pub(super) struct MachineControl {
 }
 
 impl MachineControl {
-    /// Whether a record of changes was wrong. All of the disk was read, so the point is right; the next ones must not rely on that record.
+    /// Whether a dirty bitmap missed a change. This point is correct, because the disk was read in full. Later points must not trust the bitmap.
     async fn has_lied(&self, commit: &Commit) -> bool {
         let ids = &self.together.control.vault.ids;
         let mut has_lied = false;
@@ -242,7 +242,7 @@ impl MachineControl {
 
 #[async_trait]
 impl Control for MachineControl {
-    /// The lease's session, in which each machine has packs of its own.
+    /// Returns the lease's session, in which each VM writes its own packs.
     async fn open_session(&self, request: OpenSession) -> Result<Session, ControlError> {
         let control = &self.together.control;
         if let Some(point) = request.pins.iter().find(|point| !control.pins.contains(point)) {
@@ -287,6 +287,6 @@ impl Control for MachineControl {
         self.together.control.pins.clone()
     }
 
-    /// The log closes it with the end of the lease.
+    /// The log closes the session when the lease ends.
     async fn close_session(&self, _: SessionId) {}
 }

@@ -24,8 +24,7 @@ pub(super) fn failure_of(error: &JobError, vault: (&str, &str), item: Option<&st
     }
 }
 
-/// Whether a disk or the index of this machine failed. Callers must not take an unreadable disk for an unreachable
-/// store, or a broken image for a damaged vault.
+/// Whether a disk or the index on this host failed. Callers must not mistake that for an unreachable store or a damaged vault.
 fn is_of_machine(error: &JobError) -> bool {
     match error {
         JobError::Worker(WorkerError::Source { .. } | WorkerError::Sink { .. }) => true,
@@ -45,7 +44,7 @@ fn hint(error: &JobError, (vault, url): (&str, &str), item: Option<&str>) -> Str
     }
     let known = match error {
         JobError::Refused { hint, .. } if !hint.is_empty() => Some(hint.clone()),
-        // What helps with a damaged or newer vault does not help with a disk.
+        // The hints for a damaged or newer vault do not apply to a disk.
         JobError::Worker(WorkerError::Source { source, .. }) => {
             let hint = source.hint().map(|hint| for_item(hint, source.option(), item));
             return hint.or_else(|| of_machine(source.kind())).unwrap_or_default();
@@ -104,7 +103,7 @@ fn of_component(error: &WorkerError, vault: &str) -> Option<String> {
     error.component().and_then(FilesError::hint).map(String::from)
 }
 
-/// Whether somebody else writes to the vault now: trying again does not help.
+/// Whether another cluster now owns the vault, so that a retry cannot help.
 fn is_taken_over(error: &JobError) -> bool {
     match error {
         JobError::Worker(WorkerError::Control(ControlError::Fenced { .. } | ControlError::Left { .. })) => true,
@@ -115,7 +114,7 @@ fn is_taken_over(error: &JobError) -> bool {
     }
 }
 
-/// Hints that name an option of `tresor backup`, each with the command for cases without disks on the command line: schedules, and `--item` alone.
+/// Extends a hint that names an option of `tresor backup`. The added command covers schedules and `--item` alone, which name no disks.
 fn for_item(hint: &str, option: Option<&str>, item: Option<&str>) -> String {
     match (option, item) {
         (Some(option), Some(item)) => {
@@ -213,7 +212,7 @@ mod tests {
                 .ends_with(r"protect 'web'\''s' --allow-live`")
         );
         assert!(failure(None, in_use()).hint.ends_with("which marks the point as live"));
-        // An image that is not read was written by no later version of this program.
+        // The hint for an unsupported image must not blame a later version of this program.
         let differencing = SourceError::Unsupported {
             path: "/vm/web.avhdx".into(),
             why: "it is a differencing disk",

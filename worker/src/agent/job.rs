@@ -47,10 +47,10 @@ use crate::progress::Stage as Times;
 use crate::relay::relayed;
 use crate::slots::{Routed, Slots};
 
-/// How long a job that has read much waits for workers that have the index. Their slots get others in about a minute, and these read them from the store.
+/// How long a job that has read much waits for the index's slot owners. Slots are reassigned in about a minute, then reloaded from the store.
 pub(crate) const INDEX_PATIENCE: Duration = Duration::from_secs(300);
 
-/// An attempt, with what it works with.
+/// An attempt and its resources.
 pub(crate) struct Job {
     pub(crate) lease: Lease,
     pub(crate) coordinator: Arc<dyn Coordinator>,
@@ -58,13 +58,13 @@ pub(crate) struct Job {
     pub(crate) slots: Option<Arc<Slots>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) effort: Effort,
-    /// This host, for claims.
+    /// The host name used in claims.
     pub(crate) host: String,
-    /// How machines of this host are backed up; none: they are not.
+    /// Settings for backups of this host's VMs; `None` disables them.
     pub(crate) machines: Option<LiveConfig>,
-    /// Where processes come from that outlive this one.
+    /// How to spawn processes that outlive this one.
     pub(crate) apart: Option<Apart>,
-    /// Those that are there.
+    /// The existing detached processes.
     pub(crate) processes: Arc<Processes>,
     /// Points that jobs have opened for file-level restores.
     pub(crate) open_points: crate::guest_files::Desk,
@@ -72,17 +72,17 @@ pub(crate) struct Job {
     pub(crate) begun: Instant,
     pub(crate) activity: Arc<Activity>,
     pub(crate) stop: Stop,
-    /// Nobody waits for its report any more.
+    /// Cancelled to stop retrying the report.
     pub(crate) give_up: CancellationToken,
-    /// The cluster id of a claim that this attempt put, or was about to put, by itself.
+    /// The cluster id of a claim that this attempt wrote, or was about to write.
     pub(crate) own_claim: OnceLock<ClusterId>,
-    /// Counts what the vault's store is asked, from before it is opened.
+    /// Counts store requests, including those that open the vault.
     pub(crate) meter: OnceLock<Meter>,
     /// The stores of the vault, if it has several.
     pub(crate) copies: OnceLock<Arc<Copies>>,
     /// The vault, once it is open.
     pub(crate) opened: OnceLock<Arc<Vault>>,
-    /// As [`JobVault::keyed_by`].
+    /// See [`JobVault::keyed_by`].
     pub(crate) keyed_by: OnceLock<BTreeSet<u16>>,
 }
 
@@ -91,7 +91,7 @@ impl Job {
         self.activity.enter(stage);
     }
 
-    /// The cluster's claim, without which nothing of the vault is written.
+    /// The cluster's claim, which every write to the vault requires.
     pub(crate) fn claim(&self) -> Result<ListedClaim, JobError> {
         self.lease.vault.claim.ok_or_else(|| {
             JobError::Lease(format!(
@@ -119,7 +119,7 @@ impl Job {
         }
     }
 
-    /// Waits for `work` unless the job is stopped before; for what no pipeline steers.
+    /// Awaits `work` unless the job is stopped first. For work outside the pipelines, which handle cancellation themselves.
     pub(crate) async fn unless_stopped<T, E: Into<JobError>>(
         &self,
         work: impl Future<Output = Result<T, E>>,
@@ -140,14 +140,14 @@ impl Job {
         Ok(vault)
     }
 
-    /// Stores that others read for this worker, by number.
+    /// Stores that other workers relay for this one, by store number.
     pub(crate) fn relayed(&self) -> Vec<(u16, OpenStore)> {
         let dial = self.slots.as_ref().map(|slots| &slots.dial);
         let relayed = dial.map(|dial| relayed(dial, self.lease.id, &self.lease.vault.stores));
         relayed.unwrap_or_default()
     }
 
-    /// Where all that this attempt put is, if it put packs without a point. A copy job put keys: these stores had them all.
+    /// For a sweep, which writes packs without a point: the stores that have all of them. For a copy job: the stores that had all key revisions.
     fn placed(&self) -> Option<Placed> {
         match &self.lease.work {
             Work::Sweep(_) => self.copies.get().map(|copies| copies.placed()),
@@ -162,7 +162,7 @@ impl Job {
         }
     }
 
-    /// Says in which stores readers met damage. Another store had it whole, or the attempt has failed. A copy job mends it.
+    /// Reports the stores in which readers found damage, so that a copy job repairs it. Another store had the data intact, or the attempt failed.
     async fn report_harms(&self) {
         let mut harms: BTreeMap<u16, Damage> = BTreeMap::new();
         for harm in self.copies.get().map(|copies| copies.harms()).unwrap_or_default() {
@@ -181,7 +181,7 @@ impl Job {
         }
     }
 
-    /// The index of the lease's vault for this session: that which workers share, if they do.
+    /// The shared index of the lease's vault for this session, if workers share one.
     pub(crate) async fn routed(&self, vault: &JobVault, claim: ListedClaim) -> Result<Option<Routed>, JobError> {
         match &self.slots {
             None => Ok(None),
@@ -189,8 +189,8 @@ impl Job {
         }
     }
 
-    /// Finds pieces besides the hints, for readers. They go on without it if there is nothing. If only workers that do not answer may know where a piece is, readers
-    /// wait so long for others.
+    /// The index in which readers find pieces when the hints fail. Without one, readers use the hints alone.
+    /// If only unreachable workers may know a piece's location, readers wait up to `patience` for new slot owners.
     pub(crate) async fn index_for_reading(&self, vault: &JobVault, patience: Duration) -> Option<Arc<dyn ChunkIndex>> {
         let claim = self.lease.vault.claim?;
         let routed = match self.routed(vault, claim).await {
@@ -207,7 +207,7 @@ impl Job {
         Some(Arc::new(routed.waiting(patience)))
     }
 
-    /// The index that is told what is lost.
+    /// The index in which lost data is marked.
     pub(crate) async fn index_for_marks(
         &self,
         vault: &JobVault,
@@ -304,9 +304,9 @@ impl Job {
     }
 }
 
-/// Works on a lease until the coordinator knows the result, or does not want it. Returns the attempt's log, to be reported.
+/// Runs an attempt until the coordinator has its result or no longer wants it. Returns the attempt's log for reporting.
 ///
-/// `before` is the end of an earlier attempt of this job in this process. Both never work at the same time, whatever the clocks say.
+/// `before` fires when an earlier attempt of this job in this process has ended. So the two never overlap, whatever the clocks say.
 pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<Vec<u8>> {
     if let Some(before) = before {
         job.enter(Stage::Waiting);
@@ -330,7 +330,7 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
             what.unwrap_or_else(|| String::from("without a message")),
         ))
     });
-    // Whoever waits for the job asks for the verdict as soon as it has ended.
+    // Report findings first, because a waiting client asks for the verdict as soon as the job has ended.
     job.reports().flush(job.opened.get().map(Arc::as_ref)).await;
     if result.is_err() && job.meter.get().is_some_and(Meter::has_met_archived) {
         let suspicion = Finding::Suspicion(String::from("a job met archived objects"));
@@ -383,7 +383,7 @@ pub(super) async fn run(job: Job, before: Option<CancellationToken>) -> Option<V
     job.activity.log.pack(&job.lease.trace_id(), job.summary(ended))
 }
 
-/// Reports that an attempt is done; answers how it ended, as a word.
+/// Reports success. Returns the outcome label for metrics and the log.
 async fn complete(job: &Job, completion: Completion) -> &'static str {
     job.enter(Stage::Reporting);
     job.stop.begin_deciding();
@@ -412,11 +412,11 @@ async fn complete(job: &Job, completion: Completion) -> &'static str {
     }
 }
 
-/// Reports that an attempt failed; answers how it ended, as a word.
+/// Reports a failure. Returns the outcome label for metrics and the log.
 async fn fail(job: &Job, error: &JobError) -> &'static str {
     work::withdraw_claim(job).await;
     let failure = match job.stop.cause() {
-        // Nobody needs to read about errors of a job that was stopped.
+        // For a stopped job, report the cause of the stop and not the error.
         Some(StopCause::Cancelled) => Failure::cancelled(),
         Some(StopCause::Stopping) => Failure::stopping(),
         Some(StopCause::Renewed) => Failure::renewed(),
@@ -434,7 +434,7 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
             let kind = error.kind();
             let chain = chain(error);
             match job.lease.work {
-                // Nobody asked for a catalogue.
+                // No client waits for a catalogue job, so this line does not use the `ASKED` target.
                 Work::Plain(tresor_proto::v1::lease::Work::Catalogue(_)) => {
                     tracing::warn!(?kind, error = chain, interrupted, "attempt failed");
                 }
@@ -453,7 +453,7 @@ async fn fail(job: &Job, error: &JobError) -> &'static str {
     }
 }
 
-/// Says that an attempt failed, until that is heard.
+/// Reports a failure, and retries until the coordinator answers.
 async fn report(job: &Job, failure: &Failure) {
     job.enter(Stage::Reporting);
     let failure = Failure {
@@ -463,7 +463,7 @@ async fn report(job: &Job, failure: &Failure) {
     report_failure(job.coordinator.as_ref(), &job.lease.id, &failure, &job.give_up).await;
 }
 
-/// As [`report`], also of a lease that was not begun.
+/// Like [`report`], but also works for a lease whose attempt never began.
 pub(super) async fn report_failure(
     coordinator: &dyn Coordinator,
     lease: &super::port::LeaseId,

@@ -1,4 +1,4 @@
-//! Makes a process a worker of a cluster, and keeps it one.
+//! Joins a worker to a cluster, and renews its certificate.
 //!
 //! ```text
 //! identity/      the certificate, its private key, the authority (see [`tresor_proto::tls::Identity`])
@@ -6,8 +6,8 @@
 //! joining        while it joins: the private key and the number of the attempt (0600)
 //! another/       while it joins another cluster: the same files, which then take the place of those above
 //! ```
-//! The process saves its key and number before the first request. So an interrupted join can be repeated, and makes only one
-//! node. The process sends the token only to servers with a certificate of the authority whose fingerprint is in the token.
+//! The process saves its key and number before the first request. So an interrupted join can be repeated, and creates only one node.
+//! The process sends the token only to servers with a certificate from the CA whose fingerprint is in the token.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,52 +41,52 @@ pub(super) const IDENTITY: &str = "identity";
 const JOINING: &str = "joining";
 const ANOTHER: &str = "another";
 const VERSION: u32 = 1;
-/// How long a request may take: it waits for an entry of the log.
+/// Request timeout. A request waits for a log entry to commit.
 const CALL: Duration = Duration::from_secs(20);
-/// How often to check whether the certificate needs a renewal. A machine that was off for long may get the right time
-/// some seconds after this process began. Its certificate has expired then.
+/// How often to check whether the certificate needs renewal. A host that was off for long may get the correct time only seconds after
+/// this process starts. Only then does its certificate appear expired.
 const LOOK: Duration = Duration::from_secs(60);
-/// How long a renewed certificate is left alone: where a clock is wrong, the next one is no better.
+/// Pause after a renewal. If a clock is wrong, another certificate would be no better.
 const RENEWED: Duration = Duration::from_secs(3600);
 
-/// Why there is no membership.
+/// Why joining a cluster, or loading or renewing a membership, failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// It is a node already.
+    /// The directory already belongs to a node.
     #[error("this folder already belongs to {who} of cluster {cluster}")]
     Joined {
-        /// Who it is.
+        /// The node's name.
         who: String,
         /// The cluster's name.
         cluster: String,
     },
-    /// The files of the worker.
+    /// The worker's files cannot be read, written or locked.
     #[error(transparent)]
     Files(#[from] ControlError),
-    /// Its identity.
+    /// The worker's identity is invalid, or cannot be loaded or saved.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Nobody answers, or nobody that is to be believed.
+    /// No trusted coordinator is reachable.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The private key.
+    /// The private key cannot be generated or used.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// The coordinator did not answer, or refused.
     #[error("could not {doing}")]
     Call {
-        /// What was asked.
+        /// The action that failed.
         doing: &'static str,
-        /// What was heard.
+        /// The error of the call.
         source: CallError,
     },
-    /// What it answered is no membership.
+    /// The coordinator's reply is not a valid membership.
     #[error("the coordinator gave an invalid answer: {0}")]
     Answer(String),
 }
 
 impl JoinError {
-    /// What helps.
+    /// Classifies the error by its remedy.
     pub fn kind(&self) -> Kind {
         match self {
             Self::Joined { .. } => Kind::Invalid,
@@ -109,20 +109,20 @@ impl From<CertificateError> for JoinError {
     }
 }
 
-/// What a worker is in a cluster, and how it reaches its coordinators.
+/// A worker's identity in a cluster, and its connection to the coordinators.
 #[derive(Debug, Clone)]
 pub struct Membership {
-    /// Its identity; renewed while it runs.
+    /// The certificate and key, which are renewed while the worker runs.
     pub identity: SharedIdentity,
     /// The cluster's name.
     pub cluster_name: String,
-    /// To any coordinator of the cluster.
+    /// Connects to any coordinator of the cluster.
     pub connector: Connector,
 }
 
-/// What is written down before a node is asked for.
+/// The state that is saved before the join request is sent.
 struct Joining {
-    /// Of which token: another one begins another join.
+    /// The token's id. A different token starts a new join.
     token: String,
     number: [u8; 16],
     key: PrivateKey,
@@ -137,10 +137,7 @@ struct StoredJoining {
 }
 
 impl Membership {
-    /// The membership that is kept in a worker's folder; none if it has not joined.
-    ///
-    /// # Errors
-    /// [`JoinError::Identity`], [`JoinError::Files`] when what is kept is damaged.
+    /// Loads the membership from a worker's directory. Returns `None` if the worker has not joined, and fails if the files are damaged.
     pub fn load(folder: &Path) -> Result<Option<Self>, JoinError> {
         let loaded = Self::load_stored(folder)?;
         loaded
@@ -156,23 +153,22 @@ impl Membership {
         Ok(Some((identity, stored)))
     }
 
-    /// Whether a token is of the cluster that this is a membership of.
+    /// Whether the token belongs to this membership's cluster.
     pub fn is_of(&self, token: &JoinToken) -> bool {
         self.identity.current().ca().fingerprint() == token.ca
     }
 
-    /// Joins another cluster with the folder of a worker. A cluster that was founded again has another authority, and its
-    /// workers join again. The old membership stays until there is a new one, so a token of a missing cluster does no harm.
+    /// Moves a worker's directory to another cluster. A recovered cluster has a new CA, so its workers must join again.
+    /// The old membership stays until the new one exists, so a token of a missing cluster does no harm.
     ///
-    /// # Errors
-    /// As [`join`](Self::join); [`JoinError::Files`] while a worker runs in the folder. It can be repeated with the same token.
+    /// Fails like [`join`](Self::join), and with [`JoinError::Files`] while a worker runs in the directory. It can be repeated with the same token.
     pub async fn join_another(
         folder: &Path,
         addresses: Vec<String>,
         token: &JoinToken,
         name: &str,
     ) -> Result<Self, JoinError> {
-        // A running worker would keep its first identity, while its folder has another one.
+        // Take the lock, because a running worker would keep its old identity while its directory has a new one.
         files::make_folder(folder)?;
         let _lock = Lock::take(&folder.join("lock"), &Holder::this("worker start"), Duration::ZERO)?;
         let aside = folder.join(ANOTHER);
@@ -202,10 +198,9 @@ impl Membership {
         })
     }
 
-    /// Joins the cluster whose coordinators are at `addresses`, and keeps the membership in the worker's folder. `name` is the worker's, its host's as a rule.
+    /// Joins the cluster at `addresses`, and saves the membership in the worker's directory. `name` is the worker's name, usually the host name.
     ///
-    /// # Errors
-    /// [`JoinError::Joined`] when the folder has a membership; others by cause. It can be repeated with the same token.
+    /// Fails with [`JoinError::Joined`] if the directory has a membership. A failed join can be repeated with the same token.
     pub async fn join(folder: &Path, addresses: Vec<String>, token: &JoinToken, name: &str) -> Result<Self, JoinError> {
         if let Some(there) = Self::load(folder)? {
             return Err(JoinError::Joined {
@@ -241,18 +236,15 @@ impl Membership {
         Ok(membership)
     }
 
-    /// The identity last: until it is there nobody has joined.
+    /// Saves the identity last, because its presence marks the join as complete.
     fn keep(&self, folder: &Path, coordinators: Vec<String>) -> Result<(), JoinError> {
         StoredCluster::new(&self.cluster_name, coordinators).save(folder)?;
         self.identity.current().save(&folder.join(IDENTITY))?;
         Ok(())
     }
 
-    /// The coordinators for [`super::run`]: those in the worker's folder, and the `given` ones (`host:port`). The given
-    /// ones are tried first, until the cluster reports its coordinators.
-    ///
-    /// # Errors
-    /// [`JoinError::Files`]; [`JoinError::Connect`] when an address is none.
+    /// The client for [`super::run`]. It uses the saved coordinators and the `given` ones (`host:port`), and tries the given ones first until
+    /// the cluster reports its coordinators. An invalid address gives [`JoinError::Connect`].
     pub fn client(&self, folder: &Path, given: Vec<String>) -> Result<Client<Coordinators>, JoinError> {
         let heard = StoredCluster::load(folder)?.coordinators;
         if !given.is_empty() {
@@ -264,8 +256,8 @@ impl Membership {
         Ok(Client::new(coordinators))
     }
 
-    /// Asks for a new certificate whenever a third of the present one's time is left, until `shutdown`. Repeats failed
-    /// requests, because there are days. An expired certificate is renewed, too, because coordinators accept it for that.
+    /// Renews the certificate whenever a third of its lifetime is left, until `shutdown`. Retries failed requests, because days remain.
+    /// Also renews an expired certificate, which coordinators accept for that purpose.
     pub async fn keep_renewed(&self, folder: &Path, shutdown: CancellationToken) {
         let mut backoff = Backoff::new(PAUSES);
         loop {
@@ -304,10 +296,7 @@ impl Membership {
         self.identity.current().validity().is_renewal_due(now)
     }
 
-    /// Asks for the next certificate, for a new key, and keeps it.
-    ///
-    /// # Errors
-    /// By cause; the present one stays.
+    /// Requests a certificate for a new key, and saves both. On error the current certificate stays in use.
     pub async fn renew(&self, folder: &Path) -> Result<(), JoinError> {
         let key = PrivateKey::generate()?;
         let request = RenewRequest {
@@ -346,7 +335,7 @@ fn timed<M>(message: M) -> tonic::Request<M> {
     request
 }
 
-/// Asks, of another coordinator each time.
+/// Calls with retries, and switches to another coordinator after each failure.
 async fn call<T, F>(connector: &Connector, doing: &'static str, ask: impl Fn() -> F) -> Result<T, JoinError>
 where
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -362,7 +351,7 @@ where
     answer.result.map_err(|source| JoinError::Call { doing, source })
 }
 
-/// The identity that an answer makes with our key, if it is one of a worker of the cluster that was joined.
+/// Builds the identity from the reply and our key. Fails unless it belongs to a worker of the joined cluster.
 fn identity_of(
     key: &PrivateKey,
     answer: &JoinResponse,
@@ -391,13 +380,13 @@ fn identity_of(
 }
 
 impl Joining {
-    /// What was begun with this token, or a new beginning, written down.
+    /// Resumes the join that was begun with this token, or begins and saves a new one.
     fn begin(path: &Path, token: &JoinToken) -> Result<Self, JoinError> {
         let of = token.id.to_string();
         if let Some(text) = files::read(path)?.map(Zeroizing::new) {
             match Self::parse(&text) {
                 Some(begun) if begun.token == of => return Ok(begun),
-                // The folder belongs to another token. That join made a node that never spoke, and the cluster can remove it.
+                // The file belongs to another token. That join created a node that never connected, and the cluster can remove it.
                 Some(_) => {}
                 None => return Err(files::damaged(path, "damaged; remove it to join again").into()),
             }
@@ -495,7 +484,7 @@ mod tests {
         );
         assert!(!folder.path().join(ANOTHER).exists(), "nothing was begun");
         drop(running);
-        // Then it is tried: nobody is there.
+        // Without the lock, the join proceeds, and fails because no coordinator listens.
         assert!(!matches!(join().await.unwrap_err(), JoinError::Files(_)));
     }
 

@@ -1,50 +1,48 @@
-//! The clock of a lease on the worker's side. Pure: callers pass moments of the monotonic clock.
+//! The worker's clock for a lease. Pure: callers pass instants of the monotonic clock.
 //!
-//! The coordinator counts a lease from the moment when it *received* the last renewal. The worker counts from the moment when it *sent* the renewal,
-//! which is earlier. So the worker's end comes first, however long the answer took. The worker also gives up the last tenth of the time. That is
-//! enough for clocks that differ in speed (by less than a hundredth, unless they are broken) and for writes that are on their way to a disk.
+//! The coordinator counts a lease from when it *received* the last renewal. The worker counts from when it *sent* the renewal, which is earlier.
+//! So the lease ends first on the worker, however long the reply took. The worker also leaves the last tenth of the term unused.
+//! That margin covers clock drift (under 1 % unless a clock is broken) and disk writes in flight.
 //!
-//! When this clock says that the lease is over, the next step depends on what the attempt changes:
-//! - **A backup, a verify, a catalogue and most parts of a cycle go on.** They change only the store, where their object names contain a number that
-//!   nobody else has. Their result counts only if the log accepts the lease's epoch. So the log refuses an attempt that lost
-//!   its lease, whatever any clock says. Stopping it would only waste its work when a coordinator was away for a minute.
-//! - **A restore and a claim stop.** No log can refuse a write to a disk. When the coordinator ends the lease, the next
-//!   attempt may write the same disk and finish, and the machine may start. A later write of the first attempt would
-//!   damage that machine. (Writes at the same time do no harm, because both attempts restore the same bytes.) No store
-//!   can refuse a claim either. A late claim would lock out the cluster for which the next attempt claimed the vault.
-//! - **A deletion stops, too**, also at the end of a cycle. When the next attempt is done, somebody may make another vault at the same place.
+//! When this clock says that the lease has expired, the next step depends on what the attempt changes:
+//! - **A backup, a verify, a catalogue and most garbage collection steps continue.** They change only the store, and their object names contain
+//!   a unique number. Their result counts only if the log accepts the lease's epoch. So the log fences an attempt that lost its lease, whatever
+//!   any clock says. Stopping it would only waste its work when a coordinator was unreachable for a minute.
+//! - **A restore and a claim stop.** The log cannot fence a disk write. When the coordinator ends the lease, the next attempt may finish the same
+//!   disk, and the VM may start. A later write of the first attempt would corrupt that VM. (Concurrent writes do no harm, because both attempts
+//!   restore the same bytes.) A store cannot fence a claim either. A late claim would lock out the cluster for which the next attempt claimed it.
+//! - **A deletion stops too**, including that of garbage collection. After the next attempt, somebody may create another vault at the same location.
 //!
-//! One case remains: a suspended machine or a paused VM does not count the time, and continues where it stopped. Its first heartbeat tells
-//! it that the lease is gone. A write that was on its way almost always goes to a disk of the same machine, because a restore is bound to
-//! its host. On one host, the process ends the older attempt and waits for it, and a lock on its folder keeps other processes away.
+//! One case remains: a suspended host or a paused VM does not count the time, and continues where it stopped. Its first heartbeat tells it that
+//! the lease is gone. A write in flight almost always goes to a disk of the same host, because a restore is bound to its host.
+//! On one host, the process stops the older attempt and waits for it. A lock on its directory excludes other processes.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Part of a term that the holder does not use.
+/// The safety margin is the term divided by this.
 const KEPT_BACK: u32 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LeaseClock {
-    /// When the request was sent whose answer gave or renewed the lease.
+    /// When the request that obtained or renewed the lease was sent.
     since: Instant,
     term: Duration,
 }
 
 impl LeaseClock {
-    /// A lease that answers a request sent at `asked`. The coordinator gave it later, so this counts the wait for work
-    /// as a part of the lease. Renew the lease as soon as it arrives.
+    /// A lease granted for a request sent at `asked`. The long poll counts as part of the term, so renew the lease as soon as it arrives.
     pub(super) fn granted(asked: Instant, term: Duration) -> Self {
         Self { since: asked, term }
     }
 
-    /// The coordinator said that the lease goes on, in answer to a beat sent at `sent`. Answers may come in any order.
+    /// Records that the coordinator renewed the lease for a heartbeat sent at `sent`. Replies may arrive in any order.
     pub(super) fn renewed(&mut self, sent: Instant) {
         self.since = self.since.max(sent);
     }
 
-    /// From then on somebody else may have the job.
+    /// The instant from which another worker may have the job.
     pub(super) fn end(&self) -> Instant {
         self.since + self.term - self.term / KEPT_BACK
     }
@@ -87,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_lease_that_was_lost_by_the_clock_is_held_again_when_the_coordinator_says_so() {
-        // A new leader gives every lease a full term: what went on is not lost by that.
+        // A new leader gives every lease a full term, so an attempt that continued is not lost.
         let start = Instant::now();
         let mut clock = LeaseClock::granted(start, TERM);
         assert!(clock.end() <= after(start, 40));

@@ -25,15 +25,15 @@ use tresor_vocabulary::causes::chain;
 
 use crate::blocking::lock;
 
-/// How many first lines stay. They say what the job was, and the first problems are often the reason for later ones.
+/// How many lines are kept from the start. They say what the job was, and the first problems often cause later ones.
 pub(crate) const FIRST_LINES: usize = 64;
-/// The lines that it ends with: why it ended so. Both together take at most a quarter of a megabyte of memory.
+/// How many lines are kept from the end, which says why the attempt ended. Both parts together use at most a quarter of a megabyte.
 pub(crate) const LAST_LINES: usize = 192;
 const SUMMARY_LINES: usize = 8;
-/// How the targets of our crates begin.
+/// The prefix of our crates' tracing targets.
 const OURS: &str = "tresor";
 
-/// The target of lines that whoever asked for the job also hears in another way. A command that does its own job leaves them out of its log.
+/// The tracing target for lines that the job's requester also receives in another way. A command that runs its own job omits them from its log.
 pub const ASKED: &str = "tresor_worker::asked";
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ struct Lines {
     first: Vec<LogLine>,
     left_out: u64,
     last: VecDeque<LogLine>,
-    /// Stages in the order in which they were entered first, and how long each took so far.
+    /// Stages in order of first entry, with the time spent in each so far.
     stages: Vec<(&'static str, Duration)>,
     stage: Option<(&'static str, Instant)>,
 }
@@ -51,11 +51,11 @@ pub(crate) struct Log {
     lines: Mutex<Lines>,
 }
 
-/// In the extensions of an attempt's span.
+/// Stored in the extensions of an attempt's span.
 struct Attached(Arc<Log>);
 
 impl Log {
-    /// Makes what is logged inside of `span` lines of this log. Does nothing in a process without [`JobLogs`].
+    /// Routes the events inside `span` to this log. Does nothing in a process without [`JobLogs`].
     pub(crate) fn attach(self: &Arc<Self>, span: &Span) {
         span.with_subscriber(|(id, subscriber)| {
             if let Some(registry) = subscriber.downcast_ref::<Registry>()
@@ -97,7 +97,7 @@ impl Log {
         self.add("info", &format!("stage begins stage={stage}"));
     }
 
-    /// The log in the form to report, with `summary`, as a part of a trace. None if it cannot be encoded, and nothing depends on that.
+    /// Encodes the log with `summary` and the trace id. Returns `None` if encoding fails, which does not affect the job.
     pub(crate) fn pack(&self, trace: &str, mut summary: Vec<String>) -> Option<Vec<u8>> {
         let mut log = {
             let mut lines = lock(&self.lines);
@@ -124,7 +124,7 @@ impl Log {
     }
 }
 
-/// Leaves out some lines from the middle: at most a third of them, so that the rest nearly fills the space.
+/// Drops at most a third of the lines, from the middle, so that the rest nearly fills the size limit.
 fn thin(log: &mut AttemptLog) {
     let first = log.first.len().div_ceil(4);
     let last = log.last.len().div_ceil(3);
@@ -160,19 +160,19 @@ impl Lines {
     }
 }
 
-/// Fit for terminals and tables: paths and names come from elsewhere.
+/// Sanitises and truncates text for terminals and tables, because paths and names come from outside.
 fn plain(text: &str) -> String {
     let mut plain = text.replace(char::is_control, " ");
     plain.truncate(plain.floor_char_boundary(TEXT_BYTES_MAX));
     plain
 }
 
-/// Makes lines of attempts' logs of what is logged inside their spans.
+/// A tracing layer that copies the events inside an attempt's span to the attempt's log.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct JobLogs(());
 
 impl JobLogs {
-    /// The layer, for the subscriber of a process that runs attempts. It looks at `info` and above of our own crates, whatever others look at.
+    /// The layer for a process that runs attempts. It takes `info` and above from our own crates, regardless of other layers' filters.
     pub fn layer<S>() -> impl Layer<S> + Send + Sync + 'static
     where
         S: Subscriber + for<'a> LookupSpan<'a>,
@@ -210,7 +210,7 @@ where
     }
 }
 
-/// An event as a text: its message, then its fields.
+/// An event as text: its message, then its fields.
 #[derive(Default)]
 struct Text {
     message: String,
@@ -376,7 +376,7 @@ mod tests {
     #[test]
     fn a_log_that_is_too_large_loses_lines_from_its_middle() {
         let log = Log::default();
-        // What cannot be compressed.
+        // Incompressible text.
         let noise = |n: u64| {
             let mut x = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
             let mut next = || {
@@ -392,7 +392,7 @@ mod tests {
         }
         let packed = log.pack("", vec![String::from("how it went")]).unwrap();
         assert!(packed.len() <= attempt_log::PACKED_BYTES_MAX);
-        // A third of what fits is not given away.
+        // Thinning drops at most a third at a time, so the log still fills most of the limit.
         assert!(packed.len() > attempt_log::PACKED_BYTES_MAX / 2, "{}", packed.len());
         let read = attempt_log::decode(&packed).unwrap();
         let kept = read.first.len() + read.last.len();

@@ -1,8 +1,8 @@
-//! Looks at what only this host has, because a coordinator asks for it.
+//! Probes this host at a coordinator's request.
 //!
-//! - Disks, before somebody protects an item: if a file looks like an image but its name tells no format, its first backup is refused. The person should hear of that at
-//!   once.
-//! - The place that a restore would write to, to say what it would do.
+//! - Disks, before an item is protected. A backup refuses a file that looks like an image if its name gives no format.
+//!   The user should learn that at once.
+//! - The target of a restore, for a dry run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +26,12 @@ use crate::live::{LiveConfig, LiveError, define, instant_restore};
 use crate::restore::{Existing, choose_disks, merge_gap, outlook, place_disks};
 use crate::source;
 
-/// Longest look: a disk may be on a server that is away, and a person waits.
+/// Timeout for probing disks. A disk may be on an unreachable server, and a user is waiting.
 const LOOK_MAX: Duration = Duration::from_secs(2);
-/// Longest look at what a restore would do.
+/// Timeout for the dry run of a restore.
 const PLAN_MAX: Duration = Duration::from_secs(20);
 
-/// What looks need besides what they are asked.
+/// The resources that a probe needs.
 pub(super) struct Looker {
     coordinator: Arc<dyn Coordinator>,
     life: Life,
@@ -40,7 +40,6 @@ pub(super) struct Looker {
 }
 
 impl Looker {
-    /// For one look of a life.
     pub(super) fn new(
         (coordinator, life): (&Arc<dyn Coordinator>, Life),
         vaults: &Arc<Vaults>,
@@ -98,7 +97,7 @@ impl Looker {
         vault: &LeaseVault,
         starts_now: bool,
     ) -> Result<v1::RestorePlan, JobError> {
-        // No job has this number, so the limits of the store alone count.
+        // No job has id 0, so only the store's limits apply.
         let opened = self.vaults.open_for(JobId(0), vault).await?;
         let manifest = read_logged(&opened.vault, work.item, work.point, &work.manifest).await?;
         let (to, format) = place_of(work)?;
@@ -114,7 +113,7 @@ impl Looker {
         let taken = taken.map(|placed| LiveError::HasDisks(placed.target.path.clone()));
         let in_the_way = instant_restore::place(&to, format, work.point).err().or(taken);
         if let Some(error) = in_the_way.filter(|_| starts_now) {
-            // The job looks at that before anything else.
+            // The job checks this first, so this reason replaces any other.
             plan.refused.clear();
             refuse(&mut plan, &error.into(), vault);
         }
@@ -143,7 +142,7 @@ impl Looker {
     }
 }
 
-/// Notes why the restore would not begin, unless another reason is known already.
+/// Records why the restore would be refused, unless a reason is already recorded.
 fn refuse(plan: &mut v1::RestorePlan, error: &JobError, vault: &LeaseVault) {
     if plan.refused.is_empty() {
         let failure = failure_of(error, (&vault.name, &vault.url), None);
@@ -151,7 +150,7 @@ fn refuse(plan: &mut v1::RestorePlan, error: &JobError, vault: &LeaseVault) {
     }
 }
 
-/// What a person has to be asked about a disk.
+/// Returns a problem with the disk that the user must resolve.
 fn question(disk: &WorkDisk) -> Option<Failure> {
     let spec = source_spec(&disk.path, &disk.format, false, false).ok()?;
     let error = source::look(&spec).err()?;

@@ -6,9 +6,9 @@
 //!     control   the pipelines' port over the lease: the commit is the report
 //!     together  the same for several machines, whose points count in one report
 //! ```
-//! The coordinator's log gives each lease an epoch, and accepts reports only with the newest one. So an attempt that lost its
-//! lease may store what it likes, but none of it counts. [`join`] makes a process a worker. Then read [`port`] (calls to the
-//! coordinator), `lease` (when a lease is over, and what must stop), `runner`, `job`, `control`, `vaults` and `work`.
+//! The coordinator's log gives each lease an epoch, and accepts reports only with the newest one. So an attempt that lost its lease may
+//! still write objects, but none of them commits. [`join`] makes a process a worker. Then read [`port`] (calls to the coordinator),
+//! `lease` (when a lease expires, and what must stop), `runner`, `job`, `control`, `vaults` and `work`.
 
 mod asking;
 mod config;

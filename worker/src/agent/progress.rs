@@ -14,24 +14,24 @@ use crate::progress::{Progress, ProgressSnapshot};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Stage {
-    /// An earlier attempt in this process is to end first.
+    /// Waiting for an earlier attempt in this process to end.
     #[default]
     Waiting,
-    /// The vault's header and keys are read.
+    /// Reading the vault's header and keys.
     Opening,
-    /// The index is opened, or made anew.
+    /// Opening or rebuilding the index.
     Indexing,
     Reading,
     Writing,
     Verifying,
-    /// The vault is made or claimed.
+    /// Creating or claiming the vault.
     Claiming,
     Cataloguing,
-    /// A part of a cycle that frees space.
+    /// Running a step of garbage collection.
     Sweeping,
-    /// One of several stores gets what it lacks.
+    /// Replicating to one store.
     Copying,
-    /// The vault's data are deleted, or what a cycle lets go.
+    /// Deleting the vault's data, or the garbage that a run found.
     Deleting,
     /// Clients read the point.
     Serving,
@@ -79,7 +79,7 @@ impl Totals {
     }
 }
 
-/// How far an attempt is: raised by its tasks, read for beats.
+/// The progress of an attempt. Its tasks update it, and heartbeats read it.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     stage: Mutex<Stage>,
@@ -94,7 +94,7 @@ impl Activity {
         self.log.enter(stage.word());
     }
 
-    /// Counts what all disks of a backup or a restore do together.
+    /// Returns a new progress counter for all disks of a backup or restore.
     pub(crate) fn count(&self) -> Arc<Progress> {
         let progress = Arc::new(Progress::default());
         lock(&self.counted).push(Counted::Pipeline(Arc::clone(&progress)));
@@ -107,7 +107,7 @@ impl Activity {
         progress
     }
 
-    /// Says where clients find disks that are served now.
+    /// Publishes the addresses of the disks that are currently exported.
     pub(crate) fn serve(&self, disks: Vec<ServedDisk>) {
         *lock(&self.served) = disks;
     }
@@ -163,12 +163,12 @@ pub(crate) enum StopCause {
     Cancelled,
     /// The coordinator says that the lease is over.
     NotHeld,
-    /// The lease is over by the holder's own clock, and the job must not go on without one.
+    /// The lease has expired by the worker's own clock, and the job must not continue without one.
     Expired,
     Stopping,
     /// A later attempt of the same job has come to this worker.
     Superseded,
-    /// Its process needs what only a new lease has.
+    /// The detached process needs data that only a new lease carries.
     Renewed,
 }
 
@@ -184,13 +184,13 @@ struct StopInner {
     cause: OnceLock<StopCause>,
     deciding: AtomicBool,
     is_needed: AtomicBool,
-    /// It went on although somebody has cancelled its job.
+    /// The job was cancelled, but the attempt continued because it is needed.
     was_cancelled: AtomicBool,
 }
 
 impl Stop {
-    /// Stops the attempt, unless its report is on the way. Then the answer to the report decides, because "not held" in
-    /// a heartbeat may only mean that the report was accepted.
+    /// Stops the attempt, unless its report is in flight. Then the reply to the report decides, because "not held" in a heartbeat may only
+    /// mean that the report was accepted.
     pub(crate) fn stop(&self, cause: StopCause) {
         if self.inner.deciding.load(Ordering::SeqCst) {
             return;
@@ -204,23 +204,23 @@ impl Stop {
         }
     }
 
-    /// ◆ As long as a machine needs what the attempt does, the attempt goes on when somebody cancels its job. The coordinator says that again with each heartbeat, so the
-    /// attempt stops soon after the machine does not need it.
+    /// ◆ While a VM depends on the attempt, the attempt ignores cancellation. The coordinator repeats the cancellation in every heartbeat,
+    /// so the attempt stops soon after the VM no longer needs it.
     pub(crate) fn set_needed(&self, is_needed: bool) {
         self.inner.is_needed.store(is_needed, Ordering::SeqCst);
     }
 
-    /// Whether somebody has cancelled the job of an attempt that is needed.
+    /// Whether the job was cancelled while the attempt was needed.
     pub(crate) fn was_cancelled(&self) -> bool {
         self.inner.was_cancelled.load(Ordering::SeqCst)
     }
 
-    /// The report is sent from here on.
+    /// Marks the report as in flight.
     pub(crate) fn begin_deciding(&self) {
         self.inner.deciding.store(true, Ordering::SeqCst);
     }
 
-    /// The report was answered, and the attempt goes on to its end.
+    /// Marks the report as answered, so that the attempt can be stopped again.
     pub(crate) fn end_deciding(&self) {
         self.inner.deciding.store(false, Ordering::SeqCst);
     }

@@ -1,11 +1,11 @@
-//! The agent's main loop. One task owns everything that is known about leases. It waits for one event at a time, and handles each without waiting.
+//! The agent's main loop. One task owns all lease state. It takes one event at a time, and handles each without blocking.
 //!
 //! It guarantees the following:
 //! 1. A lease is renewed from its arrival until its attempt was reported. The first renewal goes out at once.
 //! 2. Attempts and reports together never exceed the number of permits, and no job has two of them.
-//! 3. An attempt that needs its lease stops when our own clock says that the lease is over. Every attempt stops if the
-//!    coordinator says that its lease is over, or that nobody wants the result.
-//! 4. If a coordinator is away, refuses calls or answers nonsense, only new work has to wait. The loop ends only when somebody stops it.
+//! 3. An attempt that needs its lease stops when the lease expires by our own clock. Every attempt stops if the coordinator says that its
+//!   lease has ended or its job is cancelled.
+//! 4. If a coordinator is unreachable, refuses calls or sends invalid replies, only new work has to wait. The loop ends only on shutdown.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -41,24 +41,24 @@ use crate::processes::{Over, Processes};
 use crate::slots::Slots;
 use crate::slots::watch::follow;
 
-/// Longest wait for work in one call; also never longer than a third of a lease, which counts from the request.
+/// Maximum duration of a long poll for work. It is also capped at a third of a lease, because the lease counts from the request.
 const POLL: Duration = Duration::from_secs(20);
-/// Shortest time between two polls that bring no work: one that is answered with nothing at once must not become a loop.
+/// Minimum interval between empty polls, so that immediate empty replies do not cause a busy loop.
 const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// How often what is idle is closed.
+/// How often idle vaults are closed.
 const UPKEEP: Duration = Duration::from_secs(30);
-/// Logs that are on their way; one more is dropped.
+/// Maximum number of attempt logs in flight. Further logs are dropped.
 const LOGS_MAX: usize = 64;
-/// How long, at a stop, logs may still be on their way.
+/// How long a shutdown waits for logs in flight.
 const LOGS_LEAVING: Duration = Duration::from_secs(3);
-/// How long, at a stop, the ends of attempts may take to be heard: a new leader is there within seconds.
+/// How long a shutdown waits for the attempts' final reports. A new leader is elected within seconds.
 const LEAVING: Duration = Duration::from_secs(15);
 
 enum Event {
     Registered(Result<Registered, CallError>),
     Offered {
         asked: Instant,
-        /// It was asked for work alone that takes no permit.
+        /// The poll asked only for work that needs no permit.
         apart: bool,
         offer: Result<Option<Offer>, CallError>,
     },
@@ -68,7 +68,7 @@ enum Event {
         answer: Result<Beat, CallError>,
     },
     Ended,
-    /// Others work under limits that are shared with other workers.
+    /// The users of limits shared with other workers have changed.
     Shares,
     Time,
     Stop,
@@ -87,29 +87,29 @@ pub(super) struct Agent {
     vaults: Arc<Vaults>,
     slots: Option<Arc<Slots>>,
     limits: Arc<Limits>,
-    /// Hears of limits for the present life, where slots do not.
+    /// Watches the limits for the current incarnation, unless `slots` does that.
     watching: Option<AbortOnDropHandle<()>>,
-    /// Reports the machines of this host for the present life.
+    /// Reports this host's VMs for the current incarnation.
     seeing: Option<AbortOnDropHandle<()>>,
     desk: Desk,
-    /// What goes on here for jobs, also without a lease.
+    /// The detached processes of jobs on this host, including those without a lease.
     processes: Arc<Processes>,
     open_points: guest_files::Desk,
     life: Life,
     terms: Option<Registered>,
     is_drained: bool,
     running: BTreeMap<LeaseId, Running>,
-    /// Attempts; each ends with what was logged of it.
+    /// Running attempts. Each returns its log.
     jobs: JoinSet<Option<(LeaseId, Vec<u8>)>>,
-    /// Reports of logs and looks at disks that are running. They belong to no attempt and to no life.
+    /// Running log uploads and host probes. They belong to no attempt and no incarnation.
     logs: JoinSet<()>,
-    /// Calls on their way, each of one kind at most once; with the life under which they were made.
+    /// Calls in flight, at most one of each kind. Each returns the incarnation that made it.
     calls: FuturesUnordered<BoxFuture<'static, (Life, Event)>>,
     is_registering: bool,
     is_polling: bool,
-    /// A call waits for work that takes no permit. It began when there was none.
+    /// A poll for work that needs no permit is in flight. It began when no permit was free.
     is_polling_apart: bool,
-    /// Shares changed since the last beat began.
+    /// The shares of limits have changed since the last heartbeat began.
     is_nudged: bool,
     beaten_at: Option<Instant>,
     is_beating: bool,
@@ -187,7 +187,7 @@ impl Agent {
                 }
                 Some(_) = self.logs.join_next() => (self.life, Event::Time),
                 () = limits.beat_is_due() => (self.life, Event::Shares),
-                // There is room for a job again.
+                // A permit is free again.
                 () = self.desk.left() => (self.life, Event::Time),
                 () = tokio::time::sleep_until(wake) => (self.life, Event::Time),
             };
@@ -207,13 +207,12 @@ impl Agent {
                 "could not report the end of some attempts; their leases will run out"
             );
         }
-        // The attempts that ended just now.
+        // Report the logs of attempts that have just ended.
         while let Some(Ok(ended)) = self.jobs.try_join_next() {
             ended.into_iter().for_each(|(id, log)| self.report_log(id, log));
         }
         self.jobs.shutdown().await;
         let logs = async { while self.logs.join_next().await.is_some() {} };
-        // Do not wait longer for these answers.
         let _ = tokio::time::timeout(LOGS_LEAVING, logs).await;
         tracing::info!("the worker has stopped");
     }
@@ -244,7 +243,7 @@ impl Agent {
             let call = async move {
                 // The lease counts from now, because no renewal was sent earlier.
                 let sent = Instant::now();
-                // Look only now, so that the beat names every restore that still writes one of these disks.
+                // Check only now, so that the heartbeat names every restore that still writes one of these disks.
                 let unfinished = vaults.unfinished_disks().await;
                 let answer = coordinator.beat(life, leases, shares, rooms, apart, unfinished).await;
                 (life, Event::Beaten { sent, named, answer })
@@ -270,7 +269,7 @@ impl Agent {
         }
     }
 
-    /// Whether to ask for work. A worker without a permit asks, too, since some work needs none. When a permit is free, it asks again at once.
+    /// Whether to poll for work. A worker without a free permit also polls, since some work needs none. When a permit frees up, it polls again.
     fn may_poll(&self) -> bool {
         let is_asking = self.is_polling || self.is_polling_apart && self.free() == 0;
         self.config.jobs && !is_asking && !self.is_drained && self.leaving.is_none()
@@ -282,7 +281,7 @@ impl Agent {
         u32::try_from(running.count()).unwrap_or(u32::MAX)
     }
 
-    /// Jobs that could begin now, beside ranges of others' that are read here.
+    /// The number of free permits. Ranges that this worker reads for other workers also take permits.
     fn free(&self) -> u32 {
         if !self.config.jobs {
             return 0;
@@ -291,7 +290,7 @@ impl Agent {
         self.config.permits.saturating_sub(running)
     }
 
-    /// The next moment at which something is to be done that no event brings.
+    /// The next deadline at which the loop must wake without an event.
     fn next_time(&self) -> Instant {
         let mut next = self.due.upkeep;
         if self.terms.is_none() {
@@ -321,7 +320,7 @@ impl Agent {
             Event::Stop => self.begin_leaving(now),
             Event::Shares => self.nudge(now),
             Event::Ended => self.running.retain(|_, running| !running.ended.is_cancelled()),
-            // From an earlier life only the end of the call matters.
+            // Ignore replies to calls of an earlier incarnation.
             event if life != self.life => drop(event),
             Event::Registered(answer) => {
                 self.is_registering = false;
@@ -378,8 +377,8 @@ impl Agent {
         }
     }
 
-    /// The coordinator no longer knows this life. Another process has registered as this worker, or the cluster was
-    /// recovered from an older state. Its leases are over, and the process continues with a new life.
+    /// The coordinator no longer knows this incarnation. Another process has registered as this worker, or the cluster was recovered from
+    /// an older state. The leases have ended, and the process continues as a new incarnation.
     fn begin_new_life(&mut self, why: &str, now: Instant) {
         tracing::warn!(why, life = %self.life, "the cluster no longer knows this worker process; registering again");
         for running in self.running.values() {
@@ -397,7 +396,7 @@ impl Agent {
         self.is_polling_apart = false;
         self.is_beating = false;
         self.is_drained = false;
-        // Two processes with the same identity must not take the worker from each other in a fast loop.
+        // Back off, so that two processes with the same identity do not displace each other in a tight loop.
         self.due.register = now + self.registering.pause();
     }
 
@@ -412,7 +411,7 @@ impl Agent {
                         tracing::warn!(lease = %id, why = %failure, "cannot read a lease");
                         self.decline(id, failure, asked);
                     }
-                    // Do this on another thread, because the disk may be on a server that is away.
+                    // Probe in another task, because the disk may be on an unreachable server.
                     Some(Offer::Look(look)) => {
                         self.due.poll = now;
                         let machines = self.config.machines.as_ref();
@@ -503,11 +502,11 @@ impl Agent {
             }
             .instrument(span),
         );
-        // Waiting for work has used up a part of the lease.
+        // Renew at once, because the long poll has used up part of the lease.
         self.due.beat = now;
     }
 
-    /// Gives a lease back without having begun.
+    /// Gives a lease back without starting its attempt.
     fn decline(&mut self, id: LeaseId, failure: Failure, asked: Instant) {
         let failure = self.processes.keep_open(id.job, failure);
         let term = self.terms.as_ref().map_or(Duration::ZERO, |terms| terms.lease);
@@ -522,7 +521,7 @@ impl Agent {
         });
     }
 
-    /// Sends what was logged of an attempt that has ended. Beside everything else, and not for long: it may be lost.
+    /// Sends the log of an ended attempt in the background. This is best effort, with a short timeout.
     fn report_log(&mut self, id: LeaseId, log: Vec<u8>) {
         if self.logs.len() >= LOGS_MAX {
             tracing::debug!(lease = %id, "dropped the log of an attempt, because too many wait");
@@ -557,7 +556,7 @@ impl Agent {
         }
         for check in std::mem::take(&mut answer.claim_checks) {
             let (coordinator, vaults) = (Arc::clone(&self.coordinator), Arc::clone(&self.vaults));
-            // Nobody waits for it when the worker stops. It ends by its own timeout.
+            // A shutdown does not wait for this task, which has its own timeout.
             tokio::spawn(super::store_reports::check_claim(coordinator, vaults, check));
         }
         self.config.metrics.note_beat(answer.drained);
@@ -595,7 +594,7 @@ impl Agent {
         }
     }
 
-    /// A heartbeat is due soon because of the shares. Others get what this worker gives up only when it has reported that.
+    /// Schedules an early heartbeat because the shares changed. Other workers get a released share only after this worker reports it.
     fn nudge(&mut self, now: Instant) {
         self.is_nudged = true;
         let earliest = self.beaten_at.map_or(now, |sent| sent + PENDING_PAUSE);
@@ -606,7 +605,7 @@ impl Agent {
         self.desk.close();
         let stop_jobs = now + self.config.finish_time;
         tracing::info!(running = self.running.len(), "the worker is stopping");
-        // Their work goes on, and the next worker needs their jobs at once.
+        // Detached work continues without this worker, and the next worker needs its jobs at once.
         for running in self.running.values().filter(|running| running.outlives_worker) {
             running.stop.stop(StopCause::Stopping);
         }
@@ -630,7 +629,7 @@ impl Agent {
             for running in self.running.values() {
                 running.stop.stop(StopCause::Stopping);
             }
-            // Once is enough. An attempt that was about to end but goes on is stopped at the next look.
+            // Repeat this soon: an attempt whose report was in flight ignored the stop, and may continue.
             leaving.stop_jobs = leaving.leave.min(now + POLL_PAUSE);
         }
         if now >= self.due.upkeep {

@@ -12,28 +12,27 @@ use super::work::{JobProfile, Mode};
 
 pub(super) struct Running {
     pub(super) clock: LeaseClock,
-    /// Whether it must end when its lease is over by our clock.
+    /// Whether the attempt must stop when its lease expires by our clock.
     pub(super) needs_lease: bool,
-    /// Whether it takes no permit.
+    /// Whether the attempt needs no permit.
     pub(super) is_apart: bool,
-    /// Whether its work goes on when this worker stops.
     pub(super) outlives_worker: bool,
     pub(super) activity: Arc<Activity>,
     pub(super) stop: Stop,
     pub(super) give_up: CancellationToken,
-    /// Cancelled when its task has ended, however it did.
+    /// Cancelled when the attempt's task has ended for any reason.
     pub(super) ended: CancellationToken,
 }
 
-/// The end of the agent's loop, once somebody stops it.
+/// The deadlines of a shutdown.
 pub(super) struct Leaving {
     /// When attempts that still run are stopped.
     pub(super) stop_jobs: Instant,
-    /// When reports that are not heard are given up.
+    /// When unacknowledged reports are abandoned.
     pub(super) leave: Instant,
 }
 
-/// Cancels a token when it is dropped: also a task that panics or is aborted has ended.
+/// Cancels a token on drop, so that a task also signals its end when it panics or is aborted.
 pub(super) struct Ended(pub(super) CancellationToken);
 
 impl Drop for Ended {
@@ -43,10 +42,10 @@ impl Drop for Ended {
 }
 
 impl Running {
-    /// An attempt at some work; none: the lease is given back.
+    /// `work` is `None` for a lease that is declined.
     pub(super) fn new(clock: LeaseClock, work: Option<&Work>) -> Self {
         let stop = Stop::default();
-        // An earlier attempt may have started the machine. This one finds out.
+        // An earlier attempt may have started the VM, so treat this one as needed until it finds out.
         stop.set_needed(matches!(work, Some(Work::Start(_))));
         let mode = work.map(|work| JobProfile::of(work).mode);
         Self {
@@ -61,7 +60,7 @@ impl Running {
         }
     }
 
-    /// Whether the end of its lease is watched: it must not go on without one, and was not stopped yet.
+    /// Whether the lease's expiry must be watched: the attempt needs its lease, and has not been stopped.
     pub(super) fn is_bound(&self) -> bool {
         self.needs_lease && self.stop.cause().is_none() && !self.stop.is_deciding()
     }

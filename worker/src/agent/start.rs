@@ -24,11 +24,8 @@ use crate::metrics::{Metrics, Sources};
 use crate::processes::Processes;
 use crate::slots::{Slots, Works};
 
-/// Works for a cluster until `shutdown`. Then it starts no new job. It ends the running ones after
-/// [`AgentConfig::finish_time`] and reports them, so that other workers get them at once.
-///
-/// # Errors
-/// [`AgentError`], only before it begins: nothing that a coordinator does or does not do ends it.
+/// Works for a cluster until `shutdown`. Then it starts no new job, and stops the running ones after [`AgentConfig::finish_time`].
+/// It reports them, so that other workers get them at once. It fails only at startup; no behaviour of a coordinator ends it.
 pub async fn run(
     config: AgentConfig,
     coordinator: impl Coordinator,
@@ -102,7 +99,7 @@ pub async fn run(
         processes,
     );
     Box::pin(agent.run(shutdown)).await;
-    // The look at disks may stop now, because its answer would come too late.
+    // Detach the metrics from the vaults and slots, which they would keep open.
     drop(attached);
     // Serve other workers until the last job has ended. Then close the databases, and release the lock last.
     stop.cancel();

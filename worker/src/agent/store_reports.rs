@@ -1,4 +1,4 @@
-//! Reports what this worker finds out about stores, so that it reaches the cluster's verdict and does not stay in a log.
+//! Reports this worker's findings about stores, so that they reach the cluster's verdict and do not stay in a local log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::work::vault_error;
 use crate::control::ControlError;
 use crate::damage::of_packs;
 
-/// A store that has not listed its claims after this time is away. Requests are repeated meanwhile.
+/// A store that has not listed its claims within this time, including retries, counts as unreachable.
 const CLAIMS_MAX: Duration = Duration::from_secs(20);
 
 /// Reports for one attempt.
@@ -33,13 +33,13 @@ pub(crate) struct StoreReports {
     pub(super) coordinator: Arc<dyn Coordinator>,
     pub(super) vaults: Arc<Vaults>,
     pub(super) vault: VaultId,
-    /// Of the main store.
+    /// The URL of the main store.
     pub(super) url: String,
     pub(super) give_up: CancellationToken,
 }
 
 impl StoreReports {
-    /// Returns when the log has the finding.
+    /// Returns once the log has recorded the finding.
     pub(super) async fn send(&self, url: &str, finding: Finding) -> Result<(), CallError> {
         let report = request(self.vault, url, finding);
         let call = || self.coordinator.report_store(&report);
@@ -48,14 +48,14 @@ impl StoreReports {
             .result
     }
 
-    /// One try, which fails no job. Coordinators of an older version refuse it, and the daily check finds the same again.
+    /// Tries once, and never fails a job. Older coordinators refuse the call, and the daily check repeats the finding.
     pub(super) async fn offer(&self, url: &str, finding: Finding) {
         if let Err(error) = self.coordinator.report_store(&request(self.vault, url, finding)).await {
             tracing::info!(%error, url, "could not report on a store");
         }
     }
 
-    /// Asks a store what its lifecycle rules do, and reports the whole answer.
+    /// Queries a store's lifecycle rules, and reports the complete result.
     pub(super) async fn survey(&self, url: &str) {
         let asked = async {
             match url.starts_with("file:") {
@@ -69,7 +69,7 @@ impl StoreReports {
         }
     }
 
-    /// Reports what the responses of the stores have shown in passing, and the losses that the attempt has worked around.
+    /// Reports lifecycle rules seen in the stores' responses, and the data loss that the attempt has worked around.
     pub(super) async fn flush(&self, vault: Option<&Vault>) {
         for (url, seen) in self.vaults.take_lifecycles(self.vault) {
             self.offer(&url, lifecycle(seen, false)).await;
@@ -79,9 +79,8 @@ impl StoreReports {
         }
     }
 
-    /// ◆ Refuses a backup that met an archived pack in the vault's only store. It may rely on other such packs, which it never read.
-    ///
-    /// The log learns of all of them. So the next attempt stores their data again.
+    /// ◆ Refuses a backup that met an archived pack in the vault's only store. The backup may rely on other archived packs that it never read.
+    /// All archived packs are reported to the log, so the next attempt stores their data again.
     pub(super) async fn refuse_archived(
         &self,
         vault: &Vault,
@@ -129,7 +128,7 @@ fn lifecycle(seen: Lifecycle, is_complete: bool) -> Finding {
     })
 }
 
-/// Reads the claims of a store for the leader, and reports the result if it is news.
+/// Reads the claims of a store for the leader, and reports the result if it has changed.
 pub(super) async fn check_claim(coordinator: Arc<dyn Coordinator>, vaults: Arc<Vaults>, check: v1::ClaimCheck) {
     let Ok(vault) = VaultId::from_slice(&check.vault) else {
         return;

@@ -1,4 +1,4 @@
-//! Counts attempts. Running ones are read when somebody asks, and ended ones are kept as sums.
+//! Metrics of attempts. Running attempts are read at each scrape, and ended ones are kept as sums.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,13 +13,13 @@ use crate::agent::Totals;
 use crate::blocking::lock;
 use crate::progress::Stage;
 
-/// Ends of attempts that no failure names.
+/// Outcome labels other than the kinds of failure.
 pub(crate) const DONE: &str = "done";
-/// Its lease was over.
+/// The attempt's lease had ended.
 pub(crate) const LOST: &str = "lost";
 pub(crate) const STOPPED: &str = "stopped";
 
-/// Seconds: an unchanged disk takes one, a first backup over a slow network half a day.
+/// In seconds. An unchanged disk takes one second, and a first backup over a slow network takes half a day.
 const BUCKETS: [f64; 9] = [1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0, 43_200.0];
 
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl Default for Attempts {
     }
 }
 
-/// An attempt that is counted. One that is dropped before its end is known was aborted.
+/// Tracks a running attempt. If it is dropped without `end`, the attempt counts as aborted.
 pub(crate) struct Counted {
     metrics: Arc<Metrics>,
     work: &'static str,
@@ -226,7 +226,7 @@ mod tests {
         assert!(!ended.contains("tresor_worker_attempts_running{"), "{ended}");
         assert!(ended.contains(r#"tresor_worker_attempts_total{outcome="done",work="backup"} 1"#));
         assert!(ended.contains(r#"tresor_worker_attempt_seconds_count{work="backup"} 1"#));
-        // A second one of the same kind adds to it.
+        // A second attempt of the same kind adds to the sum.
         let activity = Arc::new(Activity::default());
         activity.count().add_read(5);
         drop(Counted::begin(Arc::clone(&metrics), "backup", activity));

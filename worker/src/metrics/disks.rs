@@ -1,4 +1,4 @@
-//! Reports free space on the file systems that this worker writes to. It looks on another thread, because a network file system may hang.
+//! Reports free space on the file systems that this worker writes to. It polls on another thread, because a network file system may hang.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use url::Url;
 use super::page::{Page, float};
 use crate::blocking::lock;
 
-/// Room of one file system, bytes.
+/// Free and total bytes of one file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Room {
     pub(crate) free: u64,
@@ -21,7 +21,7 @@ pub(super) struct Disks {
     seen: Mutex<BTreeMap<String, Room>>,
 }
 
-/// The name under which the worker's own folder is shown; stores have their URLs.
+/// The label of the worker's own directory. Stores are labelled with their URLs.
 const FOLDER: &str = "worker";
 
 /// In a debug build that a test started, a file system with this much free space counts as empty.
@@ -30,7 +30,7 @@ const AMPLE_IN_TESTS: u64 = 4 << 30;
 
 fn room(path: &Path) -> Option<Room> {
     let seen = rustix::fs::statvfs(path).ok()?;
-    // Space that a user without root's rights may use.
+    // Space available to unprivileged users.
     let free = seen.f_bavail.saturating_mul(seen.f_frsize);
     let is_test = cfg!(debug_assertions) && std::env::var_os("NEXTEST_TEST_NAME").is_some();
     let size = if is_test && free >= AMPLE_IN_TESTS {
@@ -41,19 +41,19 @@ fn room(path: &Path) -> Option<Room> {
     Some(Room { free, size })
 }
 
-/// How full a store is now, if it is a folder. This may wait for the disk.
+/// The current free space of a store, if it is a directory. May block on the disk.
 pub(crate) fn room_of(url: &str) -> Option<Room> {
     room(&folder_of(url)?)
 }
 
-/// Of stores that are folders, where they are.
+/// The path of a `file:` store.
 fn folder_of(url: &str) -> Option<PathBuf> {
     let url = Url::parse(url).ok().filter(|url| url.scheme() == "file")?;
     url.to_file_path().ok()
 }
 
 impl Disks {
-    /// Looks again. May wait for the disks.
+    /// Refreshes the figures. May block on the disks.
     pub(super) fn look(&self, folder: &Path, stores: &[String]) {
         let stores = stores.iter().filter_map(|url| Some((url.clone(), folder_of(url)?)));
         let places = stores.chain([(FOLDER.to_owned(), folder.to_owned())]);
@@ -61,7 +61,7 @@ impl Disks {
         *lock(&self.seen) = seen;
     }
 
-    /// Of a store, by its URL, if it was looked at and is a folder.
+    /// The last measured space of the store with this URL, if it is a directory.
     pub(super) fn room(&self, store: &str) -> Option<Room> {
         lock(&self.seen).get(store).copied()
     }

@@ -1,4 +1,4 @@
-//! What becomes of machines on this host. Each word is shown from the start, so that a rate misses no first one.
+//! Metrics of this host's VMs. Every label value is exported from the start, so that a rate does not miss the first event.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -9,10 +9,10 @@ use crate::live::consistency::HOLDS;
 use crate::live::plan::Why;
 use crate::live::room::End;
 
-/// A disk that was read by its changes.
+/// The label for a disk that was read incrementally.
 pub(crate) const CHANGES: &str = "changes";
 
-/// Numbers by words that are known beforehand.
+/// Counters for a fixed set of label values.
 #[derive(Debug)]
 pub(crate) struct ByWord(BTreeMap<&'static str, AtomicU64>);
 
@@ -27,7 +27,7 @@ impl ByWord {
         }
     }
 
-    /// Replaces all numbers.
+    /// Sets each counter to the number of times that its label occurs in `words`.
     pub(crate) fn set<'a>(&self, words: impl Iterator<Item = &'a str>) {
         let words: Vec<&str> = words.collect();
         for (word, count) in &self.0 {
@@ -42,16 +42,16 @@ impl ByWord {
 
 #[derive(Debug)]
 pub(crate) struct Machines {
-    /// Machines that the hypervisor has, by what they do.
+    /// The hypervisor's VMs, by state.
     pub(crate) seen: ByWord,
-    /// Disks that were read, by how.
+    /// Disks read: incrementally, or by the reason for a full read.
     pub(crate) disks: ByWord,
-    /// Backups that began, by how the guest was held.
+    /// Backups begun, by the outcome of quiescing.
     pub(crate) holds: ByWord,
     held_micros: AtomicU64,
     /// Jobs that ended before everything was read.
     pub(crate) early: ByWord,
-    /// Machines that had paused because of a failed write.
+    /// VMs that paused because of a failed write.
     pub(crate) paused: ByWord,
     wrong_records: AtomicU64,
 }

@@ -1,7 +1,7 @@
 //! Metrics of a worker for Prometheus. `docs/metrics.md` explains them, and a test compares that page with this code.
 //!
 //! Nothing here runs for each chunk. Pipelines count each segment and frame, and stores count each request. A scrape puts these numbers together.
-//! Labels are words of this program or URLs of stores. There are at most as many URLs as vaults, and nothing grows with the number of items.
+//! Labels are fixed strings or store URLs. There are at most as many URLs as vaults, and nothing grows with the number of items.
 
 mod attempts;
 mod disks;
@@ -33,14 +33,14 @@ use crate::agent::vaults::{StoreMetrics, Vaults};
 use crate::blocking::lock;
 use crate::slots::Slots;
 
-/// How often the room on disks is looked at.
+/// How often free disk space is measured.
 const LOOK: Duration = Duration::from_secs(15);
-/// The loop turns at least every thirty seconds: one that did not for so long stands still.
+/// The main loop runs at least every thirty seconds. After this long without an iteration, it counts as stalled.
 const TURN_MAX: Duration = Duration::from_secs(120);
-/// A worker that heard of no coordinator for so long is of no use now: that is how long a lease lasts.
+/// A worker is not ready after this long without a coordinator's reply. This is the term of a lease.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
-/// What is looked at when somebody asks, while the agent runs.
+/// The state that a scrape reads while the agent runs.
 #[derive(Clone)]
 pub(crate) struct Sources {
     pub(crate) vaults: Arc<Vaults>,
@@ -51,19 +51,19 @@ pub(crate) struct Sources {
     pub(crate) version: String,
 }
 
-/// Numbers of one worker.
+/// The metrics and health checks of one worker.
 #[derive(Default)]
 pub struct Metrics {
     attempts: Attempts,
     stores: Stores,
     disks: Disks,
-    /// There is another store to look at.
+    /// Signals a new store whose free space must be measured.
     new_store: Notify,
     pub(crate) machines: Machines,
     beats_heard: AtomicU64,
     beats_unheard: AtomicU64,
     drained: AtomicBool,
-    /// Its name, once it is registered.
+    /// The worker's name, once it is registered.
     registered: Mutex<Option<String>>,
     turned: Mutex<Option<Instant>>,
     heard: Mutex<Option<Instant>>,
@@ -78,7 +78,7 @@ fn get<T: Clone>(place: &Mutex<Option<T>>) -> Option<T> {
     lock(place).clone()
 }
 
-/// While it lives, a worker's vaults and slots are looked at.
+/// While this guard lives, scrapes read the worker's vaults and slots.
 pub(crate) struct Attached(Arc<Metrics>);
 
 impl Drop for Attached {
@@ -103,7 +103,7 @@ impl Metrics {
         Counted::begin(Arc::clone(self), work, Arc::clone(activity))
     }
 
-    /// Looks at these until the answer is dropped, also by a task that is aborted: what is looked at is kept open.
+    /// Lets scrapes read `sources` until the guard is dropped, even by an aborted task. The sources stay open until then.
     pub(crate) fn attached(self: &Arc<Self>, sources: Sources) -> Attached {
         set(&self.sources, Some(sources));
         Attached(Arc::clone(self))
@@ -113,7 +113,7 @@ impl Metrics {
         set(&self.turned, Some(Instant::now()));
     }
 
-    /// A coordinator knows this worker by a name; none: not any more.
+    /// Records the name under which the worker is registered, or `None` if it no longer is.
     pub(crate) fn note_registered(&self, name: Option<&str>) {
         set(&self.registered, name.map(str::to_owned));
         if name.is_some() {
@@ -136,7 +136,7 @@ impl Metrics {
             let (metrics, folder) = (Arc::clone(&self), folder.clone());
             let look = tokio::task::spawn_blocking(move || metrics.look(&folder));
             tokio::select! {
-                // If one look hangs, wait for it. A second one would hang, too.
+                // If a measurement hangs, wait for it. A second one would hang too.
                 _ = look => {}
                 () = stop.cancelled() => return,
             }
@@ -152,10 +152,7 @@ impl Metrics {
         self.disks.look(folder, &self.stores.urls());
     }
 
-    /// Whether the worker lives: its loop turns.
-    ///
-    /// # Errors
-    /// Why it is to be started again.
+    /// The liveness check: whether the main loop is running. The error says why the worker should be restarted.
     pub fn is_alive(&self) -> Result<(), String> {
         match get(&self.turned).map(|turned| turned.elapsed()) {
             Some(still) if still > TURN_MAX => {
@@ -165,10 +162,7 @@ impl Metrics {
         }
     }
 
-    /// Whether the worker is of use: a coordinator knows it and was heard of lately.
-    ///
-    /// # Errors
-    /// Why not.
+    /// The readiness check: whether the worker is registered and a coordinator has answered recently. The error gives the reason.
     pub fn is_ready(&self) -> Result<(), String> {
         self.is_alive()?;
         if get(&self.registered).is_none() {
@@ -181,7 +175,7 @@ impl Metrics {
         }
     }
 
-    /// All numbers, in Prometheus' text format (version 0.0.4).
+    /// All metrics, in Prometheus' text format (version 0.0.4).
     pub fn text(&self) -> String {
         let page = Page::default();
         self.show_standing(&page);
@@ -343,7 +337,7 @@ mod tests {
         let metrics = Metrics::default();
         metrics.turn();
         assert!(metrics.is_alive().is_ok());
-        // A machine that has just started has no such moment.
+        // On a host that has just booted, the monotonic clock does not reach back that far.
         if let Some(long_ago) = Instant::now().checked_sub(TURN_MAX + LOOK) {
             set(&metrics.turned, Some(long_ago));
             assert!(metrics.is_alive().unwrap_err().contains("no progress"));

@@ -1,26 +1,24 @@
-//! The metrics in one answer, made when somebody asks. So things that no longer exist disappear from the page.
+//! Builds the metrics page anew for each scrape, so that series of removed things disappear.
 
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TextEncoder};
 
-/// A registry that lives as long as one answer.
+/// A registry for one scrape.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     registry: Registry,
 }
 
-/// A number as Prometheus has all of them.
 #[expect(clippy::cast_precision_loss, reason = "numbers of Prometheus are floats")]
 pub(super) fn float(number: u64) -> f64 {
     number as f64
 }
 
-/// Microseconds as seconds.
 pub(super) fn seconds(micros: u64) -> f64 {
     float(micros) / 1e6
 }
 
 impl Page {
-    /// What goes up and down, by labels; nothing where there are no rows.
+    /// Adds a gauge family. A family without rows is omitted.
     pub(super) fn gauges<'r, const N: usize>(
         &self,
         name: &str,
@@ -35,7 +33,7 @@ impl Page {
         self.add(family);
     }
 
-    /// What only goes up, by labels.
+    /// Adds a counter family.
     pub(super) fn counts<'r, const N: usize>(
         &self,
         name: &str,
@@ -58,7 +56,7 @@ impl Page {
         self.counts(name, help, [], [([], number)]);
     }
 
-    /// A family that lives longer than the answer.
+    /// Adds a family that outlives the scrape.
     pub(super) fn add(&self, family: impl prometheus::core::Collector + 'static) {
         self.registry
             .register(Box::new(family))

@@ -8,9 +8,8 @@ use tresor_storage::backend::Counters;
 use super::page::{Page, float, seconds};
 use crate::blocking::lock;
 
-/// Stores that have series of their own. A vault has one, and a worker reaches tens; what is beyond is counted together, as [`OTHERS`].
+/// Maximum number of stores with their own series. A vault has one, and a worker reaches tens. The rest are summed as [`OTHERS`].
 const STORES_MAX: usize = 200;
-/// The name of all stores that have none.
 const OTHERS: &str = "others";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,14 +22,14 @@ enum Family {
     InFlight,
 }
 
-/// Numbers of a store, by family and label.
+/// A store's values, by family and label.
 type Numbers = BTreeMap<(Family, &'static str), u64>;
 
 #[derive(Debug, Default)]
 struct Store {
-    /// Those that are counted in now.
+    /// Counters that are still in use.
     open: Vec<Arc<Counters>>,
-    /// What was counted in others before.
+    /// The sums of counters that are no longer in use.
     closed: Numbers,
 }
 
@@ -70,7 +69,7 @@ fn add(sum: &mut Numbers, counters: &Counters) {
 }
 
 impl Store {
-    /// Keeps what nobody counts in any more as numbers.
+    /// Moves the values of unused counters into `closed`.
     fn fold(&mut self) {
         let closed = &mut self.closed;
         self.open.retain(|counters| {
@@ -88,7 +87,7 @@ impl Stores {
         lock(&self.stores)
     }
 
-    /// Counts in these, too, for a store.
+    /// Adds `counters` to the store's totals.
     pub(super) fn add(&self, url: &str, counters: &Arc<Counters>) {
         let mut stores = self.stores();
         let name = if stores.contains_key(url) || stores.len() < STORES_MAX {

@@ -1,41 +1,37 @@
-//! Leases of work that is done apart: beside other jobs, without a permit, and mostly by processes that outlive the worker's.
+//! Leases for detached work. It runs beside other jobs, needs no permit, and mostly runs in processes that outlive the worker.
 
 use std::fmt;
 
 use tresor_vocabulary::ids::{ItemId, PointId};
 
-/// The point that such work reads.
+/// The point that detached work reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PointRead {
-    /// The point.
     pub point: PointId,
-    /// Its item.
     pub item: ItemId,
-    /// The BLAKE3 of its manifest.
+    /// The BLAKE3 hash of the manifest.
     pub manifest: [u8; 32],
 }
 
-/// Disks to be served over NBD, until the job is cancelled.
+/// An NBD export of disks, which lasts until the job is cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServeWork {
-    /// What is served.
     pub of: PointRead,
-    /// The disks' names; none: all.
+    /// Disk names; empty means all.
     pub disks: Vec<String>,
-    /// At a port of this host, for whoever has a certificate of the cluster. Else at a socket.
+    /// Listen on a TCP port for clients with a certificate of the cluster. Otherwise listen on a Unix socket.
     pub over_tls: bool,
 }
 
-/// A point to be opened, for whoever shows a ticket.
+/// A point to open for file-level restore by clients with a ticket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilesWork {
-    /// What is opened.
     pub of: PointRead,
-    /// By which a [ticket](tresor_proto::files_ticket) is known to be true.
+    /// Authenticates [tickets](tresor_proto::files_ticket).
     pub secret: TicketSecret,
 }
 
-/// A secret that no log shows.
+/// Redacted in `Debug` output, so that it is never logged.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TicketSecret(pub [u8; 32]);
 

@@ -4,68 +4,64 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How a guest is held while its backup begins.
+/// How a guest is quiesced while its backup begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
-    /// Its file systems are frozen.
+    /// The guest's file systems are frozen.
     Freeze,
-    /// The machine stands still.
+    /// The VM is paused.
     Suspend,
-    /// It is not.
     Nothing,
 }
 
-/// Why a machine stands still.
+/// Why a VM is paused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Pause {
-    /// A write failed, and it cannot go on before that is mended.
+    /// A write failed. The VM cannot resume until the cause is fixed.
     IoError,
     /// Another reason, in the hypervisor's words.
     Other(String),
 }
 
-/// What a machine does.
+/// The run state of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
-    /// It runs.
     Running,
-    /// It stands still.
     Paused(Pause),
-    /// It is off, or there is no such machine any more.
+    /// The VM is shut off or no longer exists.
     Off,
-    /// Something else, in the hypervisor's words.
+    /// Another state, in the hypervisor's words.
     Other(String),
 }
 
-/// Why all of a disk is read.
+/// Why a disk is read in full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Why {
-    /// Nothing was backed up before.
+    /// There is no earlier backup.
     First,
-    /// The parent point does not have it.
+    /// The parent point lacks this disk.
     NewDisk,
-    /// The settings of the host turn bitmaps off.
+    /// The host's settings disable dirty bitmaps.
     NoBitmaps,
     /// The bitmap is missing or broken.
     BitmapGone,
-    /// The target has another image than then.
+    /// The disk's target has a different image than in the parent point.
     OtherImage,
-    /// The parent point does not say which image it was.
+    /// The parent point does not record which image it read.
     ImageUnknown,
-    /// It is time to check the bitmaps.
+    /// The periodic check of the dirty bitmaps is due.
     Due,
-    /// A bitmap of this machine was wrong before.
+    /// A bitmap of this VM was wrong before.
     Distrusted,
-    /// The record of changes is there, but nobody could read it.
+    /// The dirty bitmap exists, but could not be read.
     Unread,
     /// The recipe of the parent point cannot be read.
     ParentUnread,
-    /// A sample differs from the parent point, although the bitmap calls it unchanged.
+    /// A sample differs from the parent point, although the bitmap marks it as clean.
     SampleDiffers,
 }
 
 impl Why {
-    /// All of them.
     pub const ALL: [Self; 11] = [
         Self::First,
         Self::NewDisk,
@@ -80,7 +76,7 @@ impl Why {
         Self::SampleDiffers,
     ];
 
-    /// Its word in metrics.
+    /// The label value in metrics.
     pub fn word(self) -> &'static str {
         match self {
             Self::First => "first",

@@ -1,4 +1,4 @@
-//! What leases, reports and questions say of machines that may run.
+//! Types for VMs in leases, reports and requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use super::PointMade;
 use crate::failure::Failure;
 use crate::port::guest::{Hold, State, Why};
 
-/// By what a machine is found.
+/// How the worker finds a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MachineAt {
     /// By its UUID, in libvirt.
@@ -20,122 +20,111 @@ pub enum MachineAt {
     Qmp(PathBuf),
 }
 
-/// A program on the worker's host that speaks to applications before the guest is held, and after it was let go.
+/// A program on the worker's host that notifies applications before the guest is quiesced and after it is released.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hook {
-    /// Its name.
     pub name: String,
-    /// The backup goes on if it fails.
+    /// The backup continues if the hook fails.
     pub may_fail: bool,
-    /// How long it may take, each time.
+    /// Timeout for each run.
     pub limit: Duration,
 }
 
-/// How a machine is backed up.
+/// How a VM is backed up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineWork {
-    /// Which.
     pub at: MachineAt,
-    /// How the guest is held while the backup begins.
     pub hold: Hold,
-    /// The mount points to freeze; none: all.
+    /// The mount points to freeze; empty means all.
     pub mounts: Vec<String>,
-    /// The hook, if there is one.
     pub hook: Option<Hook>,
-    /// Why all disks are to be read in full, if they are: [`Why::Due`] or [`Why::Distrusted`].
+    /// Forces a full read of all disks, with the reason: [`Why::Due`] or [`Why::Distrusted`].
     pub read_all: Option<Why>,
-    /// The moment that its group shares; none: it is backed up alone.
+    /// The instant that the VM's consistency group shares; `None` if the VM is backed up alone.
     pub moment: Option<u64>,
 }
 
-/// What became of the machines of a lease.
+/// The results for the VMs of a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachinesMade {
-    /// Those with a point: at least one.
+    /// The VMs that have a point; at least one.
     pub made: Vec<MachineMade>,
-    /// The others. The job goes on with them later, unless none of their failures may pass by itself.
+    /// The job retries these VMs later, unless all their failures are permanent.
     pub failed: Vec<(ItemId, Failure)>,
 }
 
-/// A machine that has a point.
+/// The result for a VM whose backup succeeded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineMade {
-    /// Its item.
     pub item: ItemId,
-    /// The point.
     pub made: PointMade,
-    /// Why the point is not more consistent; empty: nothing is missing.
+    /// Why the point has a lower consistency level; empty if nothing is missing.
     pub less: String,
     /// All disks were read in full.
     pub read_all: bool,
-    /// The record of changes had called something unchanged that was not.
+    /// The dirty bitmap missed a change.
     pub bitmap_lied: bool,
-    /// The moment that it shares with its group, if [`Next::Together`] came.
+    /// The instant shared with the consistency group, if the coordinator answered [`Next::Together`].
     pub moment: Option<u64>,
-    /// What else there is to say about the point, a sentence each.
+    /// Further notes on the point, one sentence each.
     pub notes: Vec<String>,
-    /// What this machine took.
     pub counts: Counts,
 }
 
-/// A machine that the hypervisor of a worker has.
+/// A VM that a worker's hypervisor lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeenMachine {
-    /// Which.
     pub machine: MachineId,
-    /// Its name on this host.
+    /// The VM's name on this host.
     pub name: String,
-    /// What it does.
     pub state: State,
-    /// The size of its disks.
+    /// Total size of the disks.
     pub bytes: u64,
-    /// How many there are.
     pub disks: u32,
-    /// What its definition says about it, for rules.
+    /// Metadata from the VM's definition, for rules.
     pub metadata: BTreeMap<String, String>,
-    /// Items whose bitmaps it has.
+    /// Items that have dirty bitmaps on this VM.
     pub marked_by: BTreeSet<ItemId>,
 }
 
-/// A step that all machines of a lease have reached, on the way of their group to one moment.
+/// The step of the group barrier that all VMs of a lease have reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reached {
     /// The backup can begin.
     Ready,
-    /// No guest writes.
+    /// All guests are quiesced.
     Held,
     /// Each backup has begun.
     Begun,
-    /// The guests go on.
+    /// The guests run again.
     Released,
-    /// A guest was not held, or not long enough.
+    /// A guest was not quiesced, or not for long enough.
     Loose,
 }
 
-/// What a group does next.
+/// The next step of a consistency group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// All hold their guests.
+    /// Quiesce all guests.
     Hold,
-    /// All begin their backups.
+    /// Begin all backups.
     Begin,
-    /// All let their guests go.
+    /// Release all guests.
     Release,
-    /// The points are those of one moment.
+    /// The points share one instant.
     Together,
-    /// They are not. The worker goes on without waiting for others.
+    /// The points do not share one instant. The worker continues without waiting for others.
     Alone,
 }
 
-/// A machine that is made of a point.
+/// A VM to create from a point.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineTarget {
-    /// Its name.
     pub name: String,
-    /// It keeps the UUID and the MAC addresses of the point.
+    /// Keep the UUID and the MAC addresses from the point.
     pub same_identity: bool,
-    /// The host's network for each network of the point. A card whose network is not in it comes up disconnected.
+    /// Maps the point's networks to the host's. A NIC whose network is not mapped comes up disconnected.
     pub networks: BTreeMap<String, String>,
-    /// It is started at the end.
+    /// Start the VM after the restore.
     pub start: bool,
 }

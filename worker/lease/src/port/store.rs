@@ -1,4 +1,4 @@
-//! A vault with several stores: what leases say of each store, and the jobs that see to one of them. `copies` copies to a store.
+//! Replicated vaults: what a lease says about each store, and the jobs that maintain one store. `copies` does the replication.
 
 use std::sync::Arc;
 
@@ -14,51 +14,48 @@ use super::LoggedPoint;
 /// One of several stores of a vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VaultStore {
-    /// Its number in the vault.
     pub number: u16,
-    /// Where it is.
     pub url: String,
-    /// Its region; may be empty.
+    /// May be empty.
     pub region: String,
-    /// Backups write to it. If all stores are away, one of them is tried all the same.
+    /// A synchronous replica: backups write to it. If all stores are unreachable, one of them is tried anyway.
     pub is_direct: bool,
-    /// What the log thinks of it.
     pub standing: StoreStanding,
-    /// The entry of the log since which that is so.
+    /// The log index at which `standing` last changed.
     pub since: u64,
-    /// It has not answered for a while.
+    /// The store has not answered for a while.
     pub is_away: bool,
-    /// The newest pack that it has for sure; none: none is known.
+    /// The newest pack that the store certainly has, if one is known.
     pub last: Option<PackId>,
-    /// Of a lease that makes a point: the parent is whole there.
+    /// In backup leases: the parent point is complete in this store.
     pub has_parent: bool,
-    /// Where damage was found in it.
+    /// Known damage in this store.
     pub damage: Arc<Damage>,
-    /// Workers that pass its objects on, because this one does not reach it.
+    /// Workers that relay the store's objects, because this worker cannot reach it.
     pub relays: Vec<v1::Helper>,
-    /// Of a lease that makes a point: the log takes the point only if it is whole in as many stores as have this.
+    /// In backup leases: the number of stores with this flag is the write quorum. The log accepts only a point that is complete in that many.
     pub is_needed: bool,
 }
 
 impl VaultStore {
-    /// Whether an attempt writes to it.
+    /// Whether attempts write to this store.
     pub fn is_written(&self) -> bool {
         self.is_direct && self.standing == StoreStanding::Counts
     }
 }
 
-/// What the log thinks of a store.
+/// A store's state according to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreStanding {
-    /// It has what the log says.
+    /// The store has everything that the log says it has.
     Counts,
-    /// Nothing was put there yet.
+    /// Nothing was written to the store yet.
     New,
-    /// It is to be compared with the others.
+    /// The store needs a resync with the others.
     Doubted,
-    /// It takes nothing new.
+    /// The store accepts no new data.
     Drained,
-    /// Its objects are being deleted.
+    /// The store's objects are being deleted.
     Going,
 }
 
@@ -71,82 +68,78 @@ impl StoreStanding {
         (Self::Going, "going"),
     ];
 
-    /// What a word means; none: one of a later version.
+    /// Parses the wire name. Returns `None` for a state from a later version.
     pub fn of(word: &str) -> Option<Self> {
         let known = Self::WORDS.iter().find(|(_, known)| *known == word);
         known.map(|(standing, _)| *standing)
     }
 }
 
-/// A job that sees to one store.
+/// A job that maintains one store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreWork {
     /// [`VaultStore::number`].
     pub store: u16,
-    /// What it does there.
     pub task: StoreTask,
 }
 
-/// What a job does in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreTask {
-    /// Brings what it lacks, and deletes what went.
+    /// Copies missing objects to the store, and replicates deletions.
     Copy {
-        /// How far the store is.
+        /// The store's replication progress so far.
         from: Reached,
-        /// ◆ Nothing is deleted there now: what the newest list of packs moved may be lost.
+        /// ◆ Delete nothing in the store for now, because data that the newest pack list moved may be lost.
         keeps: bool,
     },
-    /// Proves what is there.
     Verify(Level),
-    /// Proves that the newest point of some item can be restored from this store alone: of another item each time.
+    /// Checks that this store alone can restore the newest point of an item. The item varies between runs.
     Test,
     /// Deletes all of the vault's objects.
     Empty,
-    /// Finds the points that this store alone cannot restore. Mends nothing.
+    /// Finds the points that this store alone cannot restore. Repairs nothing.
     Check,
 }
 
-/// How far a store is, in entries of the log.
+/// A store's replication progress, in log indexes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Reached {
-    /// What is owed up to here is there.
+    /// The backlog is copied up to this index.
     pub done: u64,
-    /// Every point up to here is whole there, and shown.
+    /// Every point up to this index is complete and visible in the store.
     pub level: u64,
-    /// ◆ The newest list of packs that made a copy job pass over a pack, by the entry that counted the list; 0: none did. Where else that pack's data are follows
-    /// from rows up to there.
+    /// ◆ The log index that committed the newest pack list that made a copy job skip a pack; 0 if none did.
+    /// The backlog rows up to this index say where else that pack's data is.
     pub passed: u64,
-    /// The newest list of packs by which the store has deleted, by the entry that counted it.
+    /// The log index that committed the newest pack list whose deletions the store has applied.
     pub swept: u64,
 }
 
-/// An entry of the log that made something count before the store had it.
+/// A backlog row: a log entry that committed something before the store had it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwedRow {
-    /// The entry.
+    /// The log index.
     pub index: u64,
-    /// Points whose manifests are to be shown.
+    /// Points whose manifests the store must publish.
     pub points: Vec<LoggedPoint>,
-    /// What was put, and on which packs it relies.
+    /// The objects that the session wrote, and the packs on which it relies.
     pub placed: Placed,
-    /// A list of packs counts since then.
+    /// This entry committed a pack list.
     pub is_list: bool,
 }
 
-/// What a copy job has done.
+/// The result of a copy job.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Copied {
-    /// How far the store is now.
     pub reached: Reached,
-    /// It was compared with the other stores, and lacks nothing up to `reached.done`.
+    /// The store was compared with the others, and lacks nothing up to `reached.done`.
     pub is_compared: bool,
-    /// The newest pack that it got.
+    /// The newest pack that the store received.
     pub last: Option<PackId>,
-    /// What no store has whole.
+    /// Data that no store has intact.
     pub lost: Damage,
-    /// Points that need some of that. They are not shown there.
+    /// Points that need lost data. They are not published in this store.
     pub harmed: Vec<PointId>,
-    /// Of the damage that [`VaultStore::damage`] named: what is whole there again.
+    /// The part of [`VaultStore::damage`] that is repaired.
     pub mended: Damage,
 }

@@ -1,4 +1,4 @@
-//! Leases of parts of a cycle, which frees the space of what no point needs. `sweep` does them.
+//! Leases for the steps of a garbage collection run. `sweep` executes them.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +7,19 @@ use tresor_storage::sweep::ListNumbers;
 use tresor_vocabulary::counts::Counts;
 use tresor_vocabulary::ids::SessionId;
 
-/// A step of a cycle. Several jobs may share the marks, and the moves.
+/// A step of a garbage collection run. Several jobs may share the mark step and the move step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SweepStep {
-    /// All up to the list, in one job.
+    /// All steps through `List`, in one job.
     Alone,
-    /// Reads the names of packs and manifests.
+    /// Lists the names of packs and manifests.
     Names,
-    /// Marks what the points of some items need.
+    /// Marks the data that the points of some items need.
     Mark,
-    /// Moves what is still needed of packs that go.
+    /// Moves live data out of packs that will be deleted.
     Move,
-    /// Puts the list.
+    /// Writes the pack list.
     List,
-    /// Deletes.
     Delete,
 }
 
@@ -34,91 +33,84 @@ impl SweepStep {
         (Self::Delete, "delete"),
     ];
 
-    /// The step of a word; none: one of a later version.
+    /// Parses the wire name. Returns `None` for a step from a later version.
     pub fn of(word: &str) -> Option<Self> {
         let known = Self::WORDS.iter().find(|(_, known)| *known == word);
         known.map(|(step, _)| *step)
     }
 }
 
-/// One of several shares, from 0. No shares: everything.
+/// Shard `number` of `parts`, counted from 0. Zero parts means everything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ItemShare {
-    /// Which.
     pub number: u32,
-    /// Of how many.
     pub parts: u32,
 }
 
-/// What an attempt put for the next parts.
+/// Identifies the result that an attempt stored for later steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PaperOf {
-    /// Its step.
     pub step: SweepStep,
-    /// The cycle: an earlier one, if its marks serve again.
+    /// The run that wrote the result. It is an earlier run if its marks are reused.
     pub begin: u64,
     /// The attempt's session.
     pub session: SessionId,
 }
 
-/// A part of a cycle.
+/// One job of a garbage collection run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SweepWork {
-    /// Begin: the entry of the log that started the cycle.
+    /// The log index at which the run began.
     pub begin: u64,
-    /// What is to be done.
     pub step: SweepStep,
-    /// Which share of the marks or of the moves.
+    /// This job's shard of the mark or move step.
     pub share: ItemShare,
-    /// Writing sessions that were open at Begin.
+    /// Writing sessions that were open at `begin`.
     pub open: BTreeSet<SessionId>,
-    /// What other parts have put.
+    /// The stored results of other jobs.
     pub papers: Vec<PaperOf>,
-    /// Packs whose strike counted up to this entry may go: people had their time.
+    /// Packs condemned up to this log index may be deleted, because their grace period is over.
     pub ripe: u64,
-    /// Packs of this session and later ones are too young to be struck. 0: none is.
+    /// Packs of this session and later ones are too young to be condemned; 0 means that none is.
     pub young: u64,
     /// Bytes that the moves may copy.
     pub moves_max: u64,
-    /// Nobody wants a list. The worker says what it would say, and changes nothing.
+    /// Dry run: the worker reports what the pack list would say, and changes nothing.
     pub dry: bool,
-    /// The store is full: what may go is deleted first, and nothing is moved.
+    /// The store is full. The job first deletes the deletable packs, and moves nothing.
     pub urgent: bool,
-    /// The main store has packs that the list before calls gone, and may lack what was moved out of them. They count as struck.
+    /// The main store has packs that the previous list records as gone, and may lack the data moved out of them. They count as condemned.
     pub returned: bool,
 }
 
-/// What a part did.
+/// The result of one job of a garbage collection run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Swept {
-    /// What it took.
     pub counts: Counts,
-    /// What the list says, if the part made one.
+    /// Set if the job made a pack list.
     pub list: Option<ListSaid>,
-    /// What was deleted, by the part that deletes.
+    /// Set by the delete step.
     pub freed: Option<Freed>,
 }
 
-/// What a list says, in numbers.
+/// Summary of a pack list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListSaid {
-    /// Of its packs.
     pub numbers: ListNumbers,
-    /// Bytes that were copied out of packs that go.
+    /// Bytes copied out of packs that will be deleted.
     pub bytes_moved: u64,
-    /// The marks are in the store, for a later cycle.
+    /// The marks are stored for reuse by a later run.
     pub has_marks: bool,
 }
 
-/// What was deleted.
+/// Totals of the delete step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Freed {
-    /// Packs.
     pub packs: u64,
-    /// Their length in the store.
+    /// Stored size of the packs.
     pub bytes: u64,
-    /// Manifests of points that were given up.
+    /// Deleted manifests of points that were given up.
     pub points: u64,
-    /// Known damage that lay in these packs.
+    /// Known damage in the deleted packs.
     pub damage: Damage,
 }

@@ -1,4 +1,4 @@
-//! Between the port's words of work that is done apart and the messages of `agent.proto`.
+//! Converts between the port's types for detached work and the messages of `agent.proto`.
 
 use bytes::Bytes;
 use tresor_proto::v1;

@@ -1,4 +1,4 @@
-//! Between the port's words of machines and the messages of `agent.proto`.
+//! Converts between the port's types for VMs and the messages of `agent.proto`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String>
             may_fail: work.hook_may_fail,
             limit: Duration::from_millis(work.hook_limit_ms.into()),
         }),
-        // Whatever a later version calls it: reading everything is never wrong.
+        // A later version may send other reasons. A full read is always safe.
         read_all: match work.read_all.as_str() {
             "" => None,
             "distrusted" => Some(Why::Distrusted),
@@ -125,7 +125,7 @@ pub fn gather(life: Life, lease: LeaseId, reached: Reached) -> v1::GatherRequest
     }
 }
 
-/// None: not all are as far.
+/// Returns `None` while some jobs of the group have not reached the barrier.
 pub(crate) fn gathered(message: &v1::GatherResponse) -> Option<Next> {
     Some(match message.next.as_str() {
         "" => return None,
@@ -133,7 +133,7 @@ pub(crate) fn gathered(message: &v1::GatherResponse) -> Option<Next> {
         "begin" => Next::Begin,
         "release" => Next::Release,
         "together" => Next::Together,
-        // Also what a later version may say: who goes on alone claims nothing.
+        // This covers unknown values from a later version. Continuing alone is safe, because it claims no group consistency.
         _ => Next::Alone,
     })
 }

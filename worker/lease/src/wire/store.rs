@@ -15,9 +15,8 @@ use super::super::port::store::{Copied, OwedRow, Reached, StoreStanding, StoreTa
 use super::super::port::{CallError, LeaseId};
 use super::{logged_point, some_id, unreadable};
 
-/// Stores of a vault.
 const STORES_MAX: usize = 64;
-/// Processes that write for one session, and runs of packs on which it relies.
+/// Bounds the processes that write for one session, and the runs of packs on which it relies.
 const PLACED_MAX: usize = 1 << 16;
 
 fn pack_name(pack: PackId) -> v1::PackName {
@@ -89,7 +88,7 @@ pub(super) fn store_work(work: &v1::StoreWork) -> Result<StoreWork, String> {
     })
 }
 
-/// Also says it to the worker that asked for a range.
+/// A helper also sends this message to the worker that requested a range.
 pub fn placed(placed: &Placed) -> v1::Placed {
     let part = |put: &PartPut| v1::PartPut {
         part: put.writer.part.0,
@@ -107,7 +106,7 @@ pub fn placed(placed: &Placed) -> v1::Placed {
     }
 }
 
-/// What was put for a session.
+/// Decodes the record of the objects that a session wrote.
 pub fn placed_of(message: &v1::Placed, (cluster, session): (ClusterId, SessionId)) -> Result<Placed, String> {
     if message.parts.len() > PLACED_MAX || message.relies.len() > PLACED_MAX {
         return Err(String::from("a session has put too much"));
@@ -176,7 +175,7 @@ pub fn doubt_store(id: LeaseId, store: u16, (why, damage): (&str, &Damage)) -> v
     }
 }
 
-/// The stores that a catalogue names, of a vault that was taken over.
+/// Encodes the stores named in the catalogue of a vault that was taken over.
 pub(super) fn named(stores: &[NamedStore]) -> Vec<v1::VaultStore> {
     let store = |store: &NamedStore| v1::VaultStore {
         url: store.url.clone(),
@@ -187,7 +186,7 @@ pub(super) fn named(stores: &[NamedStore]) -> Vec<v1::VaultStore> {
     stores.iter().map(store).collect()
 }
 
-/// The stores that a catalogue is to name.
+/// Decodes the stores to record in a catalogue.
 pub(super) fn to_be_named(stores: Vec<v1::VaultStore>) -> Vec<NamedStore> {
     let named = |store: v1::VaultStore| NamedStore {
         url: store.url,

@@ -1,4 +1,4 @@
-//! Messages about cycles that free space, and about lists of packs.
+//! Messages about garbage collection runs and pack lists.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::super::port::sweep::{Freed, ItemShare, ListSaid, PaperOf, SweepStep, 
 use super::some_id;
 use crate::control::lists::{KnownList, LogLists};
 
-/// Papers of one cycle: its jobs, and those of an earlier one.
+/// Step results per run: those of its own jobs, and those of an earlier run.
 const PAPERS_MAX: usize = 1 << 14;
 
 pub(crate) fn list_id(message: &v1::ListName) -> ListId {

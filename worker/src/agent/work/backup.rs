@@ -36,7 +36,7 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<Done, JobError> 
     let specs = specs(work)?;
     let claim = job.claim()?;
     let vault = job.open_vault().await?;
-    // If the key only allows reading, fail now and not after the first disk.
+    // Fail on a read-only key now, and not after the first disk.
     vault.vault.cutter()?;
     let pins = work.parent.iter().map(|(point, _)| *point).collect();
     let routed = job.routed(&vault, claim).await?;
@@ -50,11 +50,11 @@ pub(super) async fn run(job: &Job, work: &BackupWork) -> Result<Done, JobError> 
         Ok::<_, JobError>(index)
     };
     let checking = async { Ok::<_, JobError>(control.check_log().await?) };
-    // The store may be far away, so all of this is asked at once. The catalogues are listed now, however long the index takes: one that somebody puts meanwhile has a
-    // later number than this lease.
+    // Run these concurrently, because the store may have high latency. List the catalogues now, however long the index takes.
+    // A catalogue written meanwhile would have a higher number than this lease.
     let beginning = Box::pin(try_join3(parent(work, &vault), checking, indexing));
     let ((parent, harmed), (), index) = job.unless_stopped(beginning).await?;
-    // It is set once.
+    // This is the only call that sets it.
     let _ = control.harmed.set(harmed);
     let index = vault.to_rely_on(index);
     let disks = job
@@ -104,7 +104,7 @@ pub(super) fn log(outcome: &BackupOutcome) {
     );
 }
 
-/// Other workers that can read the disks: those that the lease names, where the index is shared. Without that what they store could not be found here.
+/// The workers that the lease names as able to read the disks. Helpers need the shared index, or this worker could not find what they store.
 fn helpers(
     job: &Job,
     work: &BackupWork,
@@ -169,8 +169,8 @@ async fn open_disks(specs: Vec<(String, SourceSpec)>, pace: &Pace) -> Result<Vec
     Ok(disks)
 }
 
-/// The point to compare with, and the points found harmed. A parent that is gone or another than the log names is damage, and is reported with the
-/// point; the machine is backed up all the same, by reading everything and asking the index for everything.
+/// Returns the parent point, and the points found damaged. A parent that is missing or differs from the log's hash is reported as damaged.
+/// The backup then continues: it reads everything, and looks up every chunk in the index.
 pub(super) async fn parent(work: &BackupWork, vault: &JobVault) -> Result<(Option<Manifest>, Vec<PointId>), JobError> {
     let Some((point, hash)) = work.parent else {
         return Ok((None, Vec::new()));

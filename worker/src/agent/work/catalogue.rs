@@ -27,12 +27,11 @@ use crate::control::catalogue::{list_with_parts, superseded, unneeded};
 use crate::control::stores::{beside_main, check_claims};
 use crate::error::WorkerError;
 
-/// Bytes of a state that stay in the catalogue itself: what a vault of some ten thousand points has. With all hidden and held points that fit, a catalogue
-/// is a small object still.
+/// The largest cluster state that is stored inline: enough for some ten thousand points. The catalogue stays small even with the maximum
+/// of soft-deleted and held points.
 const STATE_BESIDE_MAX: usize = 1 << 20;
-/// How long one of several stores may take. Nobody waits for more than the main one.
+/// Timeout for each store of a replicated vault. Only the write to the main store is awaited without one.
 const BESIDE: Duration = Duration::from_secs(60);
-/// Objects that are deleted at once.
 const DELETES_AT_ONCE: usize = 16;
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("catalogue", Mode::Fenced);
@@ -54,9 +53,9 @@ pub(super) async fn run(job: &Job, index: u64) -> Result<Done, JobError> {
     })
 }
 
-/// Puts what the coordinator knows of the vault now. Returns the bytes put. `checking` has to end well before.
+/// Writes the coordinator's current view of the vault, and returns the bytes written. `checking` must succeed before anything is written.
 ///
-/// All stores get it that can. ◆ A store with a catalogue has the list of packs that the catalogue names: whoever takes the vault over from there goes on with it.
+/// Every store that can take the catalogue gets it. ◆ A store with a catalogue has the pack list that it names, because a takeover uses that list.
 pub(super) async fn write(
     asking: &Asking,
     vault: &Arc<Vault>,
@@ -67,15 +66,15 @@ pub(super) async fn write(
         cluster: claim.cluster,
         index,
     };
-    // The store may be far away, so it is asked all of this at once.
+    // Send these requests concurrently, because the store may have high latency.
     let looking = try_join3(
         async { Ok::<_, JobError>(checking.await?) },
         check_claim(vault, claim),
         async { Ok::<_, JobError>(list_with_parts(vault).await?) },
     );
     let ((), (), (before, parts)) = asking.unless_stopped(looking).await?;
-    // The numbers are log indexes. If a later one of ours exists, either a later job wrote it, and this attempt is too
-    // late. Or the log was set back to an older state, and must not write at all.
+    // The numbers are log indexes. A later catalogue of ours means that a later job wrote it and this attempt is too late,
+    // or that the log was rolled back and must not write at all.
     let there = before
         .iter()
         .filter(|other| other.cluster == id.cluster)
@@ -122,20 +121,20 @@ pub(super) async fn write(
     let putting = others.iter().map(|there| put_beside(there, id, what));
     let putting = async { Ok::<_, JobError>(join_all(putting).await) };
     asking.unless_stopped(putting).await?;
-    // Put the object, then list the claims, as before every acknowledgement.
+    // Write the object, then list the claims, as before every acknowledgement.
     if let Err(error) = asking.unless_stopped(check_claim(vault, claim)).await {
         if matches!(
             error,
             JobError::Worker(WorkerError::Control(ControlError::Fenced { .. }))
         ) {
-            // Catalogues of the new owner count before this one in any case. Deleting it avoids that it is the newest until the new owner writes one.
+            // The new owner's catalogues outrank this one. Delete it, or it would be the newest until the new owner writes one.
             let _ = vault.backend.delete(&id.object_name()).await;
         }
         return Err(error);
     }
     match others.is_empty() {
         true => delete_old(vault, &before, &parts, id).await,
-        // ◆ A store may have only older ones.
+        // ◆ A store may have only older catalogues, so each store is checked separately.
         false => {
             join_all(others.iter().chain([&*main]).map(|there| delete_old_in(there, id))).await;
         }
@@ -147,7 +146,7 @@ async fn check_claim(vault: &Vault, claim: ListedClaim) -> Result<(), JobError> 
     Ok(check_claims(vault, claim).await?)
 }
 
-/// Puts the parts of the state first, and then the catalogue that names them. So whoever finds the catalogue finds its parts.
+/// Writes the parts of the state first, then the catalogue that names them. So a reader that finds the catalogue also finds its parts.
 async fn put_whole(
     vault: &Vault,
     id: CatalogueId,
@@ -161,7 +160,7 @@ async fn put_whole(
     Ok(bytes + put(vault, id, catalogue).await?)
 }
 
-/// Puts the catalogue into one of several stores, if that has the list of packs that it names. Where this fails, a copy job does it.
+/// Writes the catalogue to a replica, if the replica has the pack list that it names. If this fails, a copy job does it later.
 async fn put_beside(there: &Vault, id: CatalogueId, what: (&Catalogue, &[Bytes])) {
     let putting = async {
         if let Some(list) = what.0.list {
@@ -196,8 +195,7 @@ async fn delete_old_in(there: &Vault, ours: CatalogueId) {
     }
 }
 
-/// Puts the catalogue. One that an earlier attempt of this job put under the same name is as good, if it is readable,
-/// because it was encoded after the number was given.
+/// Writes the catalogue. A readable one of the same name from an earlier attempt is as good, because it was encoded after the number was assigned.
 async fn put(vault: &Vault, id: CatalogueId, catalogue: &Catalogue) -> Result<u64, JobError> {
     let name = id.object_name();
     let sealed = catalogue
@@ -215,7 +213,7 @@ async fn put(vault: &Vault, id: CatalogueId, catalogue: &Catalogue) -> Result<u6
     Ok(length)
 }
 
-/// Puts a part. If its name exists, this attempt put it without getting an answer, because nobody else has the catalogue's number.
+/// Writes a part. If the name exists, this attempt wrote it without getting a response, because no other job has the catalogue's number.
 async fn put_part(vault: &Vault, id: CatalogueId, number: u16, state: Bytes) -> Result<u64, JobError> {
     let name = id.part_name(number);
     let expected = StatePart::of(&state);
@@ -234,8 +232,8 @@ async fn put_part(vault: &Vault, id: CatalogueId, number: u16, state: Bytes) -> 
     Ok(length)
 }
 
-/// Deletes catalogues older than the newest three, with their parts. The catalogue goes first, because without it
-/// nobody looks for the parts. What is left is deleted the next time, or stays if the store cannot delete.
+/// Deletes catalogues older than the newest three, with their parts. The catalogue is deleted first, because no reader looks for parts without it.
+/// Leftovers are deleted next time, or stay if the store forbids deletion.
 async fn delete_old(vault: &Vault, before: &[CatalogueId], parts: &[(CatalogueId, u16)], ours: CatalogueId) {
     let mut stay: BTreeSet<_> = before.iter().chain([&ours]).map(|id| (id.cluster, id.index)).collect();
     let mut catalogues = Vec::new();
@@ -250,7 +248,7 @@ async fn delete_old(vault: &Vault, before: &[CatalogueId], parts: &[(CatalogueId
     }
 }
 
-/// Deletes these objects, some at once. Answers whether the store lets objects be deleted.
+/// Deletes the objects in concurrent batches. Returns whether the store allows deletion.
 async fn delete_all(vault: &Vault, names: &[String]) -> bool {
     for some in names.chunks(DELETES_AT_ONCE) {
         let deleting = some.iter().map(|name| async move {

@@ -1,7 +1,7 @@
-//! Checks that one store alone can restore the points, before another copy is given up.
+//! Checks that one store alone can restore the points, before another replica is removed.
 //!
-//! ◆ The log only knows what was put. Since then somebody may have emptied the store, an expiry rule may have thinned it out, or its disk may not be mounted. So this
-//! reads header, keys, claim and manifests from that store alone, and follows every recipe to its packs. It reads no chunks, and writes nothing.
+//! ◆ The log knows only what was written. Since then the store may have been emptied, thinned out by an expiry rule, or unmounted.
+//! This reads header, keys, claim and manifests from that store alone, and follows every recipe to its packs. It reads no chunks and writes nothing.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(super) async fn run(job: &Job, store: &VaultStore) -> Result<Done, JobError>
     Ok(verifying::done(&vault, &report, false))
 }
 
-/// ◆ Fails unless another store needs nothing of the one that is to be emptied. Hours may have passed since the removal was checked.
+/// ◆ Fails unless some other store needs nothing from the store that will be emptied. Hours may have passed since the removal was checked.
 pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<(), JobError> {
     let last_copy = |why: String| JobError::LastCopy {
         url: leaving.url.clone(),
@@ -60,7 +60,7 @@ pub(super) async fn refuse_last_copy(job: &Job, leaving: &VaultStore) -> Result<
     Err(last_copy(why))
 }
 
-/// An object that points need, that the examined store lacks, and that `leaving` has. Packs that no store has whole do not count.
+/// Finds a needed object that the examined store lacks and `leaving` has. Ignores packs that no store has intact.
 async fn first_lacking(vault: &JobVault, report: &Report, leaving: &dyn Backend) -> Result<Option<String>, JobError> {
     if report.findings_more > 0 {
         return Ok(Some(format!("more than {} objects", report.findings.len())));
@@ -70,7 +70,7 @@ async fn first_lacking(vault: &JobVault, report: &Report, leaving: &dyn Backend)
         if pack.is_some_and(|pack| is_in(&vault.damage, pack)) {
             continue;
         }
-        // The data of a pack may have been moved. Then the object that leads to them is what the other store lacks.
+        // The pack's data may have been moved. Then the other store lacks the object that redirects to the new location.
         for name in std::iter::once(finding.object.clone()).chain(pack.map(names::moved)) {
             if is_there(leaving, &name).await? {
                 return Ok(Some(name));

@@ -1,13 +1,12 @@
-//! Makes a vault, or claims an existing one, for a lease.
+//! Creates a vault, or claims an existing one, for a lease.
 //!
-//! **To make a vault** the worker uses the id and the secret of the lease, so an interrupted attempt can be repeated.
-//! It then finds a vault with that id that our key opens, without any point, and with the claim of an earlier attempt. The first attempt knows that there is
-//! none, so it asks a store that may be far away nothing more.
-//! **To take a vault over** the worker puts a claim above all others, with a new cluster id, and only then looks at the
-//! vault. Earlier writers put their objects first and look at the claims afterwards. So one side always sees the other.
+//! **To create a vault**, the worker uses the id and secret from the lease, so an interrupted attempt can be repeated. A retry finds a vault
+//! with that id that our key opens, without points, and with an earlier attempt's claim. The first attempt skips these checks to save round trips.
+//! **To take a vault over**, the worker writes a claim above all others, with a new cluster id, and only then reads the vault.
+//! Earlier writers write their objects first and check the claims afterwards. So one side always sees the other.
 //!
-//! A claim that never reaches the log must not stay, because it would lock out the vault's owner for nobody. So a failed
-//! attempt withdraws its own claim. Like a restore, it stops when its lease is over by its own clock ([`crate::agent::lease`]).
+//! A claim that never reaches the log must not stay, because it would needlessly lock out the vault's owner. So a failed attempt withdraws its
+//! own claim. Like a restore, the attempt stops when its lease expires by its own clock ([`crate::agent::lease`]).
 
 use std::time::Duration;
 
@@ -42,13 +41,13 @@ use crate::sweep::{Found, given_up_by_former, list_of_former, points_of_former};
 
 /// The name of the key slot whose secret a cluster keeps.
 const CLUSTER_SLOT: &str = "cluster";
-/// That of the key slot whose secret is in the key file of a home.
+/// The name of the key slot whose secret is in a home's key file.
 const HOME_SLOT: &str = "home";
-/// That of the key slot for the passphrase with which somebody makes a vault.
+/// The name of the key slot for the passphrase given when the vault is created.
 const PASSPHRASE_SLOT: &str = "passphrase";
-/// Points of one call: some hundred kilobytes, one entry of the log.
+/// Points per call: a few hundred kilobytes, in one log entry.
 const BATCH: usize = 500;
-/// How long taking a claim back may take: an attempt that failed is to be reported.
+/// Timeout for withdrawing a claim, because the failed attempt must still be reported.
 const WITHDRAWING: Duration = Duration::from_secs(60);
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("claim", Mode::NeedsLease);
@@ -80,7 +79,7 @@ async fn claim(job: &Job, make: Option<&FirstSlot>) -> Result<Done, JobError> {
         Err(error) => return Err(error),
     };
     if let Some(slot) = missing {
-        // An earlier attempt was faster, or the vault has another id.
+        // `VaultExists` means that an earlier attempt was faster, or that the vault has another id.
         let made = Box::pin(job.unless_stopped(make_vault(job, &store, slot))).await;
         if let Err(error) = made
             && !matches!(vault_error(&error), Some(VaultError::VaultExists { .. }))
@@ -89,7 +88,7 @@ async fn claim(job: &Job, make: Option<&FirstSlot>) -> Result<Done, JobError> {
         }
     }
     let vault = job.open_vault().await?;
-    // A key that only allows reading does not let us write.
+    // Fail on a read-only key.
     vault.vault.cutter()?;
     job.enter(Stage::Claiming);
     if make.is_some() {
@@ -118,7 +117,7 @@ fn done(claimed: Claimed) -> Done {
     }
 }
 
-/// What there is to say of a new vault.
+/// The outcome for a newly created vault.
 fn of_making(claim: ListedClaim, header: [u8; 32]) -> Claimed {
     Claimed {
         claim,
@@ -158,15 +157,15 @@ async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<Cr
         }
     }
     let made = Box::pin(prepared.publish(store.backend.as_ref())).await?;
-    // A command of a home tells the person itself.
+    // In standalone mode, the command warns the user itself.
     if !made.abilities.deletes && *slot == FirstSlot::Cluster {
         tracing::warn!(vault = %lease.id, "the store does not delete objects, so Tresor cannot free space there");
     }
     Ok(made)
 }
 
-/// The claim with which this attempt or an earlier one made the vault. Nobody can write under it before the log knows
-/// it. So if the vault has a point by now, somebody else wrote it, and a person has to decide.
+/// The claim with which this or an earlier attempt created the vault. Nobody can write under it before the log knows it.
+/// So any existing point comes from another writer, and an operator must decide.
 async fn claim_of_making(vault: &JobVault) -> Result<ListedClaim, JobError> {
     let backend = vault.vault.backend.as_ref();
     if has_objects(backend, names::POINTS).await? {
@@ -176,9 +175,9 @@ async fn claim_of_making(vault: &JobVault) -> Result<ListedClaim, JobError> {
         });
     }
     match claim::holder(backend, vault.vault.id).await? {
-        // A new vault names the cluster that made it.
+        // A new vault's header names the cluster that created it.
         Some((listed, Some(_))) if listed.cluster == vault.header.first_cluster => Ok(listed),
-        // This is not the claim of any attempt to make it.
+        // This claim comes from no attempt to create the vault.
         Some((listed, Some(_))) => Err(JobError::NotAsMade {
             url: vault.url.clone(),
             what: format!("somebody else has taken it over with claim {}", listed.number),
@@ -200,13 +199,13 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<Done, JobError> {
         now: now(),
         program: PROGRAM.to_owned(),
     };
-    // Remember the claim before putting it. So the worker also withdraws a claim whose put got no answer.
+    // Remember the claim before writing it, so that the worker also withdraws a claim whose write got no response.
     let cluster = *job.own_claim.get_or_init(ClusterId::random);
     let claim = job
         .unless_stopped(claim::take_over(backend, &claimant, cluster, settle))
         .await?;
-    // ◆ The log believes the main store alone from now on, so only what that has counts. Another one may have points that this one lacks, or delete by a newer list.
-    // It is compared, and hands its points over then.
+    // ◆ From now on the log trusts only the main store, so only its content counts. Another store may have more points, or delete by a newer
+    // pack list. That store is resynced later, and its points are adopted then.
     let main = Vault::in_main(&vault.vault);
     let catalogue = job.unless_stopped(read_newest(&main)).await?.catalogue;
     let list = job.unless_stopped(list_of_former(&main, &catalogue)).await?;
@@ -227,7 +226,7 @@ async fn take_over(job: &Job, vault: &JobVault) -> Result<Done, JobError> {
     }))
 }
 
-/// Gives the points of the vault to the coordinator; how many could not be read.
+/// Reports the vault's points to the coordinator. Returns the number of unreadable ones.
 async fn adopt(job: &Job, vault: &Vault, catalogue: &Catalogue, list: Option<&List>) -> Result<u64, JobError> {
     let mut unreadable = 0;
     let mut batches = Box::pin(points_of_former(vault, catalogue, list).chunks(BATCH));
@@ -253,7 +252,7 @@ async fn adopt(job: &Job, vault: &Vault, catalogue: &Catalogue, list: Option<&Li
     Ok(unreadable)
 }
 
-/// Has the log forget points that it still knows, although the former holder gave them up.
+/// Drops the points from the log that the former owner gave up.
 async fn give_up(job: &Job, vault: &Vault, list: &List) -> Result<(), JobError> {
     let logged = job
         .ask("list the points", || job.coordinator.points(job.lease.id, None))
@@ -268,7 +267,7 @@ async fn give_up(job: &Job, vault: &Vault, list: &List) -> Result<(), JobError> 
     Ok(())
 }
 
-/// Takes back the claim that this attempt put, if it did. A late end of an attempt must not fence who holds the vault now.
+/// Withdraws this attempt's claim, if it wrote one. An attempt that ends late must not fence the vault's current owner.
 pub(crate) async fn withdraw_claim(job: &Job) {
     let Some(&cluster) = job.own_claim.get() else { return };
     let withdrawing = async {

@@ -9,9 +9,9 @@ use crate::agent::job_error::JobError;
 use crate::agent::port::{AdoptedPoint, LoggedPoint};
 use crate::control::manifests::{has_times, read_logged};
 
-/// Manifests read at once: they are small, and the store bounds what is in flight.
+/// Concurrent manifest reads. Manifests are small, and the store bounds the requests in flight.
 const READS: usize = 24;
-/// Points of one call, about a megabyte. The coordinator tells the order of points by those that it sees together.
+/// Points per call, about a megabyte. The coordinator derives the order of points from those in the same call.
 const BATCH: usize = 10_000;
 
 /// Reports the dates in the manifests of these points. If a manifest is unreadable, its point keeps the log's date.
@@ -26,7 +26,7 @@ pub(super) async fn compare(asking: &Asking, vault: &Vault, undated: Vec<LoggedP
     {
         let read = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
         let points: Vec<AdoptedPoint> = read.into_iter().flatten().collect();
-        // An empty list would mean that these were all.
+        // An empty list would signal the end.
         if !points.is_empty() {
             hand_over(asking, &points).await?;
         }

@@ -1,13 +1,12 @@
-//! Deletes the data of a vault for a lease. Nobody can have them back.
+//! Irreversibly deletes a vault's data for a lease.
 //!
-//! Whatever makes a point visible goes before the data that the point needs, and the keys go after both. So an interrupted deletion leaves
-//! no point that only looks complete.
+//! Objects that make a point visible are deleted first, then the data that it needs, then the keys. So an interrupted deletion leaves no point
+//! that only looks complete.
 //!
-//! The header and our claim show that the store holds this vault and that nobody else writes to it. They go in an attempt of their own, when the
-//! log knows that all else is gone. An earlier attempt that finds no header fails: perhaps the disk of the store is not mounted.
-//! The last one has nothing left to do.
+//! The header and our claim show that the store holds this vault and has no other writer. A final attempt deletes them, once the log knows that
+//! all else is gone. An earlier attempt fails if it finds no header, because the disk may be unmounted. The final one then has nothing left to do.
 //!
-//! A vault with several stores may lose one of them. Then one attempt deletes everything there.
+//! When one store is removed from a replicated vault, a single attempt deletes everything in it.
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tresor_storage::backend::{Backend, OpenStore};
@@ -28,11 +27,10 @@ use crate::agent::job_error::JobError;
 use crate::agent::port::Outcome;
 use crate::agent::progress::Stage;
 
-/// How many objects are deleted at the same time.
 const DELETES_IN_FLIGHT: usize = 16;
 /// How many object names to keep in memory.
 const BATCH: usize = 10_000;
-/// All but the claims, in the order of deletion.
+/// All directories except the claims, in order of deletion.
 const FOLDERS: [&str; 9] = [POINTS, CATALOGUE, LISTS, CYCLES, INDEX, SLOTS, PACKS, MOVED, KEYS];
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("delete", Mode::NeedsLease);
@@ -67,7 +65,7 @@ pub(super) async fn empty(job: &Job, url: &str) -> Result<Done, JobError> {
     let claim = job.claim()?;
     let store = open(job, url).await?;
     let backend = store.backend.as_ref();
-    // An earlier attempt may have got no answer to its report.
+    // An earlier attempt may have deleted everything without getting a reply to its report.
     let may_be_gone = job.lease.attempt > 1;
     if !has_vault(job, &store, may_be_gone).await? {
         return Ok(done(0));
@@ -86,7 +84,7 @@ async fn open(job: &Job, url: &str) -> Result<OpenStore, JobError> {
         .await
 }
 
-/// Checks that a store has the vault of the lease. It has nothing of it if the header is gone, which may be.
+/// Checks that the store holds the lease's vault. With `may_be_gone`, a missing header means that nothing of the vault is left.
 async fn has_vault(job: &Job, store: &OpenStore, may_be_gone: bool) -> Result<bool, JobError> {
     let lease = &job.lease.vault;
     let header = job.unless_stopped(open_header(store.backend.as_ref(), &store.url));
@@ -96,7 +94,7 @@ async fn has_vault(job: &Job, store: &OpenStore, may_be_gone: bool) -> Result<bo
     };
     let url = store.url.clone();
     if header.vault != lease.id {
-        // Somebody has made another vault there since our header went.
+        // Somebody has created another vault there since our header was deleted.
         if may_be_gone {
             return Ok(false);
         }
@@ -127,7 +125,7 @@ async fn delete_data(backend: &dyn Backend, ours: Ours) -> Result<u64, Error> {
 
 async fn delete_last(backend: &dyn Backend, ours: Ours) -> Result<u64, Error> {
     let claims = delete_folder(backend, CLUSTER, ours).await?;
-    // Ours has gone with them. Whoever takes the vault over now puts another one.
+    // Our own claim is deleted too. A takeover from now on writes a new claim, which the check sees.
     let ours = Ours {
         may_be_gone: true,
         ..ours
@@ -170,8 +168,7 @@ fn done(deleted: u64) -> Done {
     }
 }
 
-/// Whoever takes a vault over puts a claim first, and only then writes. So we list, then check the claims, and then delete: no object of a new
-/// holder is in the list.
+/// A takeover writes its claim before any data. So this lists, then checks the claims, then deletes, and never deletes a new owner's object.
 async fn delete_folder(backend: &dyn Backend, folder: &'static str, ours: Ours) -> Result<u64, Error> {
     let mut deleted = 0;
     loop {

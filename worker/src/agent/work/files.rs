@@ -1,6 +1,6 @@
-//! Opens a point, and hands its files over to whoever shows a ticket, for a lease.
+//! Opens a point for file-level restore, and serves its files to clients with a ticket.
 //!
-//! The machine that reads the files belongs to this process, and ends with it. Then the next attempt begins another one: nobody loses more than a listing.
+//! The helper VM that reads the files belongs to this process and ends with it. The next attempt starts a new one, so at most a listing is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +21,10 @@ use crate::control::manifests::read_logged;
 use crate::error::WorkerError;
 use crate::guest_files::{self, Notes, Reading, Seen};
 
-/// How often to look whether somebody reads there.
+/// How often to check whether the point is still in use.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// The audit trail, as the cluster keeps it.
+/// Writes to the cluster's audit trail.
 struct Trail {
     lease: LeaseId,
     coordinator: Arc<dyn Coordinator>,
@@ -42,7 +42,7 @@ impl Notes for Trail {
 pub(super) const PROFILE: JobProfile = JobProfile::new("files", Mode::Reader);
 
 pub(super) async fn run(job: &Job, work: &FilesWork) -> Result<Done, JobError> {
-    // Only workers that others reach get such jobs.
+    // Only workers that accept connections get these jobs.
     job.slots.as_ref().ok_or(JobError::Unable(PROFILE.word))?;
     let image = guest_files::image().map_err(WorkerError::from)?;
     let vault = job.open_vault().await?;

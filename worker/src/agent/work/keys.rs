@@ -1,4 +1,4 @@
-//! Writes the next revision of a vault's keys for a lease. A command of the home made it, and has the new secret already.
+//! Writes the next revision of a vault's keys for a lease. A standalone command created the revision, and already has the new secret.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::agent::port::Outcome;
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("keys", Mode::NeedsLease);
 
-/// There is one attempt, and it stops with its lease. So when the command hears of a failure, nobody writes the revision later.
+/// The job has one attempt, which stops with its lease. So once the command sees a failure, the revision cannot be written later.
 pub(super) async fn run(job: &Job, name: &str, revision: &Bytes) -> Result<Done, JobError> {
     if revision.is_empty() {
         return Err(JobError::Lease(String::from(
@@ -50,8 +50,8 @@ pub(super) async fn run(job: &Job, name: &str, revision: &Bytes) -> Result<Done,
             report: None,
         });
     };
-    // ◆ From here on the new keys count. So this job succeeds, whatever becomes of the other stores. The log knows which of them still open with the old keys, and copy
-    // jobs bring them the new ones.
+    // ◆ The new keys are now in effect, so this job succeeds whatever happens to the other stores. The log knows which stores still have the
+    // old keys, and copy jobs update them.
     let others = copies
         .members()
         .iter()
@@ -64,7 +64,7 @@ pub(super) async fn run(job: &Job, name: &str, revision: &Bytes) -> Result<Done,
     Ok(Done::Keyed(there))
 }
 
-/// The number of a store if it takes the new keys soon.
+/// Returns the store's number if it accepts the new keys within the timeout.
 async fn has_taken(store: &Member, putting: impl Future<Output = tresor_storage::Result<()>>) -> Option<u16> {
     let why = match timeout(Copies::PATIENCE, putting).await {
         Ok(Ok(())) => return Some(store.number),

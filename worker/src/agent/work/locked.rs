@@ -1,6 +1,6 @@
-//! Verifies a store of a vault that this worker cannot open, because nobody lends its key now. Checksums need no key.
+//! Verifies a store of a vault whose key is not available to this worker now. Checksums need no key.
 //!
-//! Nothing is mended here. The log has copy jobs do that, as soon as somebody lends the key.
+//! This repairs nothing. The log schedules copy jobs for that as soon as somebody lends the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) async fn verify(job: &Job, number: u16, level: Level) -> Result<Done,
     let verifying = verify::run(&target, level, &options, &progress);
     let mut report = job.unless_stopped(Box::pin(verifying)).await?;
     verifying::check(&report)?;
-    // ◆ The log has damaged packs mended, and has the store compared if none is named. Only a compare brings whatever else is missing.
+    // ◆ The log schedules repairs for named packs, and a resync if none is named. Only a resync restores other missing objects.
     let is_beside = |finding: &Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
     if !report.findings.iter().any(is_beside) {
         report.marks = plan_marks(&report.findings, &BTreeMap::new(), &BTreeSet::new());

@@ -1,9 +1,9 @@
-//! A lease to back up machines: one, or those of a group that are on this host.
+//! Backs up the VMs of a lease: one VM, or the members of a consistency group that are on this host.
 //!
 //! ```text
 //! all are ready ▸ held ▸ their backups have begun ▸ let go ▸ read one after another ▸ one report
 //! ```
-//! A machine that fails on the way is given up, and the others go on. The job goes on with it later.
+//! If one VM fails, the others continue. The job retries the failed VM later.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -55,29 +55,29 @@ use crate::metrics::CHANGES;
 use crate::slots::Routed;
 use crate::source::DiskSource;
 
-/// How long other machines of a group are waited for while no guest is held. The leader gives up before.
+/// How long to wait for the group's other VMs while no guest is quiesced. The leader times out earlier.
 const MEET_MAX: Duration = Duration::from_secs(600);
 
-/// A machine on its way.
+/// The state of one VM's backup.
 struct Machine {
     work: BackupWork,
     how: MachineWork,
     id: MachineId,
     config: MachineConfig,
-    /// The point that is to be made.
+    /// The id of the new point.
     point: PointId,
     parent: Option<Manifest>,
-    /// The machine as the parent point has it.
+    /// The VM's definition in the parent point.
     before: Option<Domain>,
-    /// What that point says of the record of changes, if the machine was off.
+    /// The dirty extents that the parent point recorded, if the VM was off then.
     past: Option<Past>,
-    /// What its image files looked like then.
+    /// The stamps of the image files in the parent point.
     stamps: String,
     harmed: Vec<PointId>,
     routed: Option<Routed>,
     index: Arc<dyn ChunkIndex>,
     reader: Arc<VaultReader>,
-    /// The moment that it shares with its group.
+    /// The instant that the VM shares with its consistency group.
     moment: Option<u64>,
 }
 
@@ -86,7 +86,7 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
         let works: Vec<&BackupWork> = std::iter::once(first).chain(&first.together).collect();
         let claim = job.claim()?;
         let vault = job.open_vault().await?;
-        // Who may only read learns it now, and no guest is held for nothing.
+        // Fail on a read-only key before freezing the guest.
         vault.vault.cutter()?;
         let pins = works.iter().filter_map(|work| work.parent).map(|(point, _)| point);
         let control = job.control(&vault, claim, pins.collect(), None);
@@ -97,7 +97,7 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
             machines.push(job.unless_stopped(Machine::new(job, &vault, claim, work)).await?);
         }
         job.enter(Stage::Reading);
-        // ◆ Who is dropped here lets go of guests and jobs: their guards see to that.
+        // ◆ If this future is dropped, the guards release the guests and end the backup jobs.
         let begun = async move { Ok::<_, JobError>(begin(job, machines).await) };
         let (live, lost) = job.unless_stopped(begun).await?;
         let mut first_error = None;
@@ -209,14 +209,13 @@ impl Machine {
         failure_of(error, (&vault.name, &vault.url), Some(&self.work.item_name))
     }
 
-    /// The parent's disk of that name.
     fn parents_disk(&self, name: &str, vault: &JobVault) -> Option<Arc<Tree>> {
         let disk = self.parent.as_ref()?.disks.iter().find(|disk| disk.name == name)?;
         let tree = Tree::new(disk.root, vault.vault.ids.clone(), Arc::clone(&self.reader) as _);
         Some(Arc::new(tree))
     }
 
-    /// The name that a disk has in the parent point, if that is another: of before the item was a machine.
+    /// The disk's name in the parent point, if it differs because the item was a set of disks then.
     fn follows(&self, disk: &LiveDisk) -> Option<String> {
         let parent = self.parent.as_ref()?;
         let has = |name: &str| parent.disks.iter().any(|disk| disk.name == name);
@@ -226,7 +225,7 @@ impl Machine {
     }
 }
 
-/// How a QEMU without libvirt is backed up: as the others, with its files beside its QMP socket.
+/// Configures the backup of a QEMU without libvirt. It works like any other, but keeps its files beside the QMP socket.
 fn bare(socket: &Path, host: LiveConfig) -> (MachineId, MachineConfig) {
     let bare = Bare::new(socket);
     let host = LiveConfig {
@@ -237,7 +236,7 @@ fn bare(socket: &Path, host: LiveConfig) -> (MachineId, MachineConfig) {
     (bare.machine(), MachineConfig { hypervisor, host })
 }
 
-/// The machine's definition as a point has it. Without it all of each disk is read.
+/// Reads the VM's definition from a point. Without it, all disks are read in full.
 async fn definition(reader: &VaultReader, point: &Manifest) -> Option<Domain> {
     for name in [RUNNING, DEFINITION] {
         let why = match attachments::read(reader, point, name).await {
@@ -253,7 +252,7 @@ async fn definition(reader: &VaultReader, point: &Manifest) -> Option<Domain> {
     None
 }
 
-/// What the point of a machine that was off says of the record of changes. Where it cannot be read, the record of the point itself is looked for, and there is none.
+/// Reads the dirty extents recorded in the point of a stopped VM. If that fails, the backup looks for the point's own bitmap, and finds none.
 async fn past(reader: &VaultReader, point: &Manifest) -> Option<Past> {
     match attachments::read(reader, point, PAST).await {
         Ok(file) => Past::parse(&String::from_utf8_lossy(&file?)),
@@ -265,16 +264,16 @@ async fn past(reader: &VaultReader, point: &Manifest) -> Option<Past> {
     }
 }
 
-/// Something that is done for a machine.
+/// An operation on one VM.
 type Step<T> = BoxFuture<'static, (Machine, T)>;
 
-/// Machines whose backups have begun, and those that have failed.
+/// The VMs whose backups have begun, and those that have failed.
 type Begun = (Vec<(Machine, LiveJob)>, Vec<(Machine, LiveError)>);
 
-/// Begins the backups of all machines, at one moment if they belong together.
+/// Begins the backups of all VMs, at one instant if they form a consistency group.
 fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, Begun> {
     Box::pin(async move {
-        // One for all machines of a lease.
+        // All VMs of a lease have the same value.
         let moment = machines.first().and_then(|machine| machine.how.moment);
         let mut states: Vec<Step<bool>> = Vec::with_capacity(machines.len());
         for machine in machines {
@@ -289,7 +288,7 @@ fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, Begun> {
                 running.push(machine);
                 continue;
             }
-            // ◆ Before the others are held. From now on each image tells whether somebody wrote to it, so this machine has the moment of the others, too.
+            // ◆ Open stopped VMs before the others are quiesced. From then on any write to an image is detected, so this VM shares their instant.
             let opened = off::open(&machine.config, machine.wanted()).await;
             match opened {
                 Ok(opened) => resting.push((machine, opened)),
@@ -298,21 +297,21 @@ fn begin(job: &Job, machines: Vec<Machine>) -> BoxFuture<'_, Begun> {
         }
         let (mut live, lost) = Party::meet(job, running, resting, moment).await;
         failed.extend(lost);
-        // Those that run are read first: their scratch files grow.
+        // Read running VMs first, because their scratch files grow.
         live.sort_by_key(|(_, live)| live.is_off);
         (live, failed)
     })
 }
 
-/// Machines of a lease on their way to one moment.
+/// Takes the VMs of a lease through the group barrier.
 struct Party<'a> {
     job: &'a Job,
-    /// Nobody else is waited for.
+    /// This job waits for no other job.
     is_alone: bool,
     ready: Vec<(Machine, Prepared)>,
-    /// Machines that are off: nobody has to hold them.
+    /// Stopped VMs, which need no quiescing.
     resting: Vec<(Machine, LiveJob)>,
-    /// The others, with the end of what was begun for them.
+    /// Failed VMs, each with its cleanup task.
     lost: Vec<(Machine, LiveError, Option<JoinHandle<()>>)>,
 }
 
@@ -369,7 +368,7 @@ impl<'a> Party<'a> {
             let mut lost = Vec::new();
             for (machine, error, ended) in party.lost {
                 if let Some(ended) = ended {
-                    // What it was is told by its own task.
+                    // The cleanup task reports its own errors.
                     let _ = ended.await;
                 }
                 lost.push((machine, error));
@@ -378,7 +377,7 @@ impl<'a> Party<'a> {
         })
     }
 
-    /// Has all guests held, or all backups begun.
+    /// Quiesces all guests, or begins all backups.
     async fn step(&mut self, to: Reached) {
         let mut steps: Vec<Step<(Prepared, Result<(), LiveError>)>> = Vec::with_capacity(self.ready.len());
         for (machine, mut prepared) in std::mem::take(&mut self.ready) {
@@ -394,7 +393,7 @@ impl<'a> Party<'a> {
             match done {
                 Ok(()) => self.ready.push((machine, prepared)),
                 Err(error) => {
-                    // Others are held meanwhile.
+                    // Clean up in the background, because other guests are quiesced meanwhile.
                     let ended = tokio::spawn(prepared.give_up().in_current_span());
                     self.lost.push((machine, error, Some(ended)));
                 }
@@ -403,13 +402,13 @@ impl<'a> Party<'a> {
     }
 
     async fn wait(&mut self, reached: Reached, limit: Duration) {
-        // Where none is left, nobody needs to wait.
+        // If no VM is left, the group need not wait for this job.
         let is_empty = self.ready.is_empty() && self.resting.is_empty();
         let reached = if is_empty { Reached::Loose } else { reached };
         self.ask(reached, limit).await;
     }
 
-    /// Waits until all jobs of the group are as far. Where that takes too long or nobody can tell, the machines go on alone.
+    /// Waits until all jobs of the group reach this step. After a timeout or an error, these VMs continue alone.
     async fn ask(&mut self, reached: Reached, limit: Duration) {
         if !self.is_alone {
             let next = tokio::time::timeout(limit, next(self.job, reached)).await;
@@ -421,7 +420,7 @@ impl<'a> Party<'a> {
     }
 }
 
-/// What comes after a step that this job has reached. Waits for the other jobs of the group.
+/// Reports the step that this job has reached, waits for the group's other jobs, and returns the next step.
 async fn next(job: &Job, reached: Reached) -> Next {
     loop {
         let call = || job.coordinator.gather(job.life, job.lease.id, reached);
@@ -437,17 +436,17 @@ async fn next(job: &Job, reached: Reached) -> Next {
     }
 }
 
-/// What the backups of all machines of a lease work with.
+/// The context that the backups of a lease share.
 struct With<'a> {
     job: &'a Job,
     vault: &'a JobVault,
     together: Arc<Together>,
     are_several: bool,
-    /// One machine is read at a time: so the first jobs end soonest, and their scratch files go.
+    /// One VM is read at a time, so that the first backup jobs end early and free their scratch files.
     reading: Arc<Semaphore>,
 }
 
-/// Ends the job of a machine that was read, and lets the next one begin.
+/// Ends a VM's backup job once its disks are read, and lets the next VM begin.
 struct Read {
     attended: Arc<Attended>,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
@@ -485,7 +484,7 @@ impl With<'_> {
                 JobError::Worker(WorkerError::Interrupted) => true,
                 _ => false,
             };
-            // Others may wait for this one.
+            // Other VMs may be waiting for this one to commit.
             self.together
                 .fail(machine.work.item, machine.failure(self.job, &error))
                 .await;
@@ -614,11 +613,11 @@ impl With<'_> {
         })
     }
 
-    /// What is to be read of a disk against the parent point; or why that is all of it.
+    /// Returns the ranges of a disk that changed since the parent point, or the reason for a full read.
     async fn changes(&self, machine: &Machine, disk: &LiveDisk) -> Result<(Changed, Arc<Tree>), Why> {
         let recorded = match disk.record.as_ref().map_err(|why| *why)? {
             Record::Bitmap(recorded) => {
-                // What had changed when the parent point was made, if the bitmap is older than that.
+                // If the bitmap is older than the parent point, add the changes that the parent point recorded.
                 let past = machine.past.as_ref().and_then(|past| past.changed.get(&disk.name));
                 extent::union(recorded, past.map_or(&[][..], Vec::as_slice))
             }
@@ -635,7 +634,7 @@ impl With<'_> {
         }
     }
 
-    /// Compares some unchanged segments with the parent point, and adds their size to `bytes`. Answers why all of the disk has to be read, if it has to.
+    /// Compares some clean segments with the parent point, and adds their size to `bytes`. Returns the reason if a full read is needed.
     async fn sample(
         &self,
         disk: &dyn DiskSource,

@@ -31,11 +31,11 @@ pub(super) use claim::{vault_error, withdraw_claim};
 pub(super) use restore::{place_of, refuse_saved};
 pub use verify::verify_report;
 
-/// How an attempt ended well.
+/// The result of a successful attempt.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "an attempt makes one, which is moved once")]
 pub(super) enum Done {
-    /// The coordinator took it already, with its point.
+    /// The coordinator has already accepted the report with the point.
     Committed,
     Report {
         outcome: Outcome,
@@ -46,7 +46,7 @@ pub(super) enum Done {
     Keyed(BTreeSet<u16>),
 }
 
-/// What the agent must know of a kind of job. Each job's file states its own.
+/// The properties of a kind of job that the agent needs. Each job's module defines its own.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct JobProfile {
     /// The kind in logs and metrics.
@@ -54,12 +54,12 @@ pub(super) struct JobProfile {
     pub(super) mode: Mode,
 }
 
-/// How an attempt depends on its lease and its worker. The module `lease` has the argument.
+/// How an attempt depends on its lease and its worker. The module `lease` gives the reasons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     /// The log refuses the result of a lost lease, so the attempt may go on.
     Fenced,
-    /// ◆ Nothing refuses a late write or deletion. So the attempt stops when its lease ends by the worker's own clock.
+    /// ◆ Nothing fences a late write or deletion. So the attempt stops when its lease expires by the worker's own clock.
     NeedsLease,
     /// The attempt only reads, and needs no permit.
     Reader,
@@ -76,7 +76,7 @@ where
     Box::new(|job| Box::pin(run(job)))
 }
 
-/// The table of all kinds.
+/// The dispatch table for all kinds of work.
 fn kind(work: &Work) -> (JobProfile, Runner<'_>) {
     match work {
         Work::Backup(work) if work.machine.is_some() => (backup::PROFILE, runner(|job| machine::run(job, work))),

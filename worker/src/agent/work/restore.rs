@@ -1,6 +1,6 @@
 //! Restores disks of a point to this host, for a lease.
 //!
-//! The restore stops when its lease is over by this worker's own clock ([`crate::agent::lease`] says why). It reports only data that are durable on the disk.
+//! The restore stops when its lease expires by this worker's clock ([`crate::agent::lease`] says why). It reports only data that is durable on disk.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -38,15 +38,15 @@ pub(in crate::agent) fn place_of(work: &RestoreWork) -> Result<(PathBuf, Option<
     let mut to = host_path(&work.path)?;
     let mut format = disk_format(&work.format)?;
     if work.machine.is_some() {
-        // A folder, also for one disk.
+        // A VM's target is a directory, even for one disk.
         to.push("");
-        // Only these images have snapshots, and can keep bitmaps.
+        // Only qcow2 images support snapshots and persistent bitmaps.
         format = format.or(Some(DiskFormat::Qcow2));
     }
     Ok((to, format))
 }
 
-/// Refuses the disks of a saved machine, if this worker uses libvirt.
+/// Refuses to overwrite the disks of a saved VM, if this worker uses libvirt.
 pub(in crate::agent) async fn refuse_saved(config: Option<&LiveConfig>, placed: &[Placed<'_>]) -> Result<(), JobError> {
     if let Some(hypervisor) = config.and_then(|config| config.hypervisor.as_deref()) {
         Box::pin(saved::refuse_their_disks(hypervisor, placed)).await?;
@@ -56,12 +56,12 @@ pub(in crate::agent) async fn refuse_saved(config: Option<&LiveConfig>, placed: 
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("restore", Mode::NeedsLease);
 
-/// Restores all disks or none: what was restored of a damaged point would be in the way of the next attempt.
+/// Restores all disks or none, because the partial restore of a damaged point would block the next attempt.
 pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError> {
     let (to, format) = place_of(work)?;
     let existing = Existing::of(work.overwrite, work.in_place);
     let vault = job.open_vault().await?;
-    // The store may be far away, so it is asked for all of this at once.
+    // Send these requests concurrently, because the store may have high latency.
     let moves = Arc::new(MovedPlaces::new(Arc::clone(&vault.vault), None));
     let listing = async {
         moves.list().await;
@@ -157,7 +157,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
     })
 }
 
-/// What a restore did, if it could restore everything.
+/// Returns the outcome, or an error if some ranges could not be restored.
 fn undamaged(manifest: &Manifest, disk: &str, outcome: RestoreOutcome) -> Result<RestoreOutcome, JobError> {
     let damage = &outcome.damage;
     if damage.is_empty() {

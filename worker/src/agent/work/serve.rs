@@ -1,4 +1,4 @@
-//! Serves disks of a point, for a lease. A process of its own does it ([`crate::served::process`]). That goes on when this worker stops, and the next attempt finds it.
+//! Exports a point's disks for a lease, in a process ([`crate::served::process`]) that outlives this worker. The next attempt reconnects to it.
 
 use std::io;
 use std::pin::pin;
@@ -28,7 +28,7 @@ use crate::served::client::Client;
 use crate::served::orders::{Access, Listen, Orders};
 use crate::served::process::REMOVED;
 
-/// So many processes in a row may end sooner than this. Then the attempt ends, and the next one waits for a while.
+/// The attempt fails after this many processes in a row exit within `LIFE_MIN`. The next attempt starts after a delay.
 const SHORT_MAX: u32 = 5;
 const LIFE_MIN: Duration = Duration::from_secs(60);
 /// How often the process is told which workers were removed.
@@ -54,21 +54,21 @@ pub(super) async fn run(job: &Job, work: &ServeWork) -> Result<Done, JobError> {
     };
     let served = Box::pin(server.keep(None)).await;
     match job.stop.cause() {
-        // ◆ Only this ends the process. It may serve somebody when the worker stops, or when nobody hears of its lease.
+        // ◆ Only cancellation ends the process. It may have clients when the worker stops or the lease is not renewed.
         Some(StopCause::Cancelled) => job.processes.end(server.process(), Word::End).await,
         _ => served?,
     }
     Err(WorkerError::Interrupted.into())
 }
 
-/// This host, as other workers call it.
+/// The host name under which other workers reach this one.
 fn own_host(job: &Job) -> String {
     let serves = job.slots.as_ref().and_then(|slots| slots.serves());
     let host = serves.and_then(|serves| serves.rsplit_once(':')).map(|(host, _)| host);
     host.unwrap_or(&job.host).trim_matches(['[', ']']).to_owned()
 }
 
-/// How a process opens the vault of a lease by itself. It asks the nearest store first.
+/// The data with which a detached process opens the lease's vault by itself. The nearest store comes first.
 fn access_of(vault: &JobVault, lease: &LeaseVault) -> Access {
     let (stores, main) = match vault.vault.copies() {
         None => (vec![(0, lease.url.clone())], 0),
@@ -92,12 +92,12 @@ fn access_of(vault: &JobVault, lease: &LeaseVault) -> Access {
 pub(super) struct PointServer<'a> {
     job: &'a Job,
     of: PointRead,
-    /// The names of the disks; none: all.
+    /// Disk names; empty means all.
     disks: Vec<String>,
     listen: Listen,
-    /// Whoever asks for the job is told where the disks are.
+    /// Whether the job's progress publishes the disks' addresses.
     is_told: bool,
-    /// How many processes this attempt has begun.
+    /// How many processes this attempt has started.
     pub(super) begun: AtomicU32,
 }
 
@@ -117,7 +117,7 @@ impl<'a> PointServer<'a> {
         (self.job.lease.id.job, self.of.point)
     }
 
-    /// Has the point served until the job is stopped. A process that dies is followed by another one. `found`: it was reached already.
+    /// Keeps the point exported until the job is stopped, and restarts the process if it dies. `found` is an existing connection to it.
     pub(super) async fn keep(&self, mut found: Option<Client>) -> Result<(), JobError> {
         let stop = self.job.stop.token();
         let mut short = 0;
@@ -145,7 +145,7 @@ impl<'a> PointServer<'a> {
                     () = tokio::time::sleep(LOOK) => self.note_removed()?,
                 }
             }
-            // It may also go on, and be of another version, which this one does not understand.
+            // The process may also be alive, but of another version that this worker does not understand.
             short = if begun.elapsed() < LIFE_MIN { short + 1 } else { 0 };
             if short >= SHORT_MAX {
                 return Err(JobError::Server(String::from("ends soon after it begins")));
@@ -154,7 +154,7 @@ impl<'a> PointServer<'a> {
         }
     }
 
-    /// Answers what the process asks, until it has ended.
+    /// Answers the process's requests until it exits.
     async fn answer(&self, client: &mut Client) {
         while let Some(question) = client.asked().await {
             match question {
@@ -166,7 +166,7 @@ impl<'a> PointServer<'a> {
                             let places = ids.iter().map(|id| id.0).zip(places).collect();
                             client.say(&Said::Places(places)).await;
                         }
-                        // It asks again as long as somebody wants to read them.
+                        // The process asks again as long as a client wants these chunks.
                         Err(error) => {
                             tracing::warn!(error = chain(&error), "could not look for data that the point needs");
                         }
@@ -176,7 +176,7 @@ impl<'a> PointServer<'a> {
         }
     }
 
-    /// Where the index has pieces.
+    /// Looks up the locations of pieces in the index.
     async fn find(&self, ids: &[ChunkId]) -> Result<Vec<Option<Place>>, JobError> {
         let vault = self.job.open_vault().await?;
         self.job.enter(Stage::Serving);
@@ -187,7 +187,7 @@ impl<'a> PointServer<'a> {
         Ok(found.into_iter().map(|at| at.map(Place::from)).collect())
     }
 
-    /// Finds the process of an earlier attempt, or begins one.
+    /// Connects to the process of an earlier attempt, or starts one.
     pub(super) async fn reach(&self) -> Result<Client, JobError> {
         let job = self.job;
         let words = job.processes.socket(&self.process());
@@ -230,7 +230,7 @@ impl<'a> PointServer<'a> {
         Ok(client)
     }
 
-    /// Looks whether the point can be served. A process says only that it could not begin, and the job has to know whether another attempt helps.
+    /// Checks that the point can be served. A process reports only that it could not start, but the job must know whether a retry helps.
     async fn check(&self) -> Result<Access, JobError> {
         let vault = self.job.open_vault().await?;
         let PointRead { item, point, manifest } = &self.of;
@@ -240,7 +240,7 @@ impl<'a> PointServer<'a> {
         Ok(access_of(&vault, &self.job.lease.vault))
     }
 
-    /// Notes for the process which workers the cluster has removed: their certificates are good for some time.
+    /// Writes the list of removed workers for the process, because their certificates stay valid for some time.
     fn note_removed(&self) -> Result<(), JobError> {
         let Some(slots) = self.job.slots.as_ref().filter(|_| self.listen.is_tls()) else {
             return Ok(());

@@ -1,6 +1,5 @@
-//! Starts a machine at once, for a lease. Its disks stand on a recovery point that a process serves, and the lease ends when they need that no more: [`crate::live::instant_restore`].
-//!
-//! Where a host has no libvirt, a person starts QEMU with these disks, and with a QMP socket beside them.
+//! Instant recovery: starts a VM on disks backed by an exported point. The lease ends when the disks no longer need the point.
+//! See [`crate::live::instant_restore`]. On a host without libvirt, the user starts QEMU with these disks and a QMP socket beside them.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -35,23 +34,23 @@ use crate::restore::{Existing, Placed, choose_disks, lacking, place_disks};
 use crate::served::orders::Listen;
 use crate::source::DiskFormat;
 
-/// The QMP socket of a QEMU that a person starts, in the folder with its disks.
+/// The QMP socket of a manually started QEMU, in the directory with its disks.
 const QMP: &str = "qmp";
 
-/// How often in an attempt libvirt may not answer, or not do what it is asked.
+/// How many libvirt failures an attempt tolerates.
 const FAILURES: u32 = 20;
-/// How often in an attempt a machine is started again that did not start. The server of its point may have died just then.
+/// How often an attempt retries a failed VM start. The point's server may have died at that moment.
 const STARTS: u32 = 2;
 
-/// What is to be started, and where.
+/// One instant recovery: the VM to start, and its location.
 struct Start<'a> {
     job: &'a Job,
     work: &'a RestoreWork,
     target: &'a MachineTarget,
     folder: PathBuf,
-    /// Where its disks find the point.
+    /// The socket through which the disks read the point.
     socket: PathBuf,
-    /// libvirt; none: a person starts the machine.
+    /// `None` if the user starts the VM manually.
     libvirt: Option<MachineConfig>,
 }
 
@@ -68,12 +67,12 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
     };
     let mut warnings = Vec::new();
     let moved = match moving.is_complete() {
-        // Nobody has heard of the attempt that came so far.
+        // An earlier attempt finished, but its report never arrived.
         true => Ok(()),
         false => Box::pin(start.until_complete(&mut moving, &mut warnings)).await,
     };
     if let Err(error) = moved {
-        // A machine that was made keeps its images and their point.
+        // A VM that was already created keeps its images and their point.
         if job.stop.cause() == Some(StopCause::Cancelled) && moving.abandon().await? {
             job.processes.release(&process)?;
             job.processes.end(process, Word::End).await;
@@ -81,7 +80,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
         }
         return Err(error);
     }
-    // ◆ Only here the point is let go. The notes stay until the log knows that the job has ended: without them, the next attempt would take the disks for somebody else's.
+    // ◆ Release the point only here. The notes stay until the log knows that the job has ended, or a retry would take the disks for foreign ones.
     job.processes.release(&process)?;
     job.processes.stop(&process, Word::End).await;
     let _ = std::fs::remove_file(&start.socket);
@@ -112,7 +111,7 @@ impl<'a> Start<'a> {
         (self.job.lease.id.job, self.work.point)
     }
 
-    /// What is noted of the machine, in the folder of a process.
+    /// The path of the VM's saved state, in a process's directory.
     fn notes(&self, process: &Process) -> PathBuf {
         self.job.processes.socket(process).with_file_name(NOTES)
     }
@@ -128,7 +127,7 @@ impl<'a> Start<'a> {
         Bare::new(&self.folder.join(QMP))
     }
 
-    /// Serves the point to the group that QEMU has: libvirt gives it the folder with those of its machines. Whoever starts QEMU by hand gives it the folder with the disks.
+    /// Exports the point to QEMU's Unix group: the group of `host.folders` with libvirt, or of the disks' directory without it.
     fn server(&self) -> PointServer<'a> {
         let folder = self
             .libvirt
@@ -160,7 +159,7 @@ impl<'a> Start<'a> {
         Ok(place_disks(disks, &self.folder, Some(DiskFormat::Qcow2)))
     }
 
-    /// The same machine as other jobs have noted it, with their processes. Somebody has given up those jobs, but the machine needs its point still.
+    /// Finds the same VM in the notes of other jobs, with their processes. Those jobs were abandoned, but the VM still needs its point.
     async fn inherited(&self) -> Vec<(Process, Moving)> {
         let (own, processes) = (self.process(), &self.job.processes);
         let mut found = Vec::new();
@@ -168,7 +167,7 @@ impl<'a> Start<'a> {
             if other.1 != own.1 || other.0 == own.0 || processes.need_of(&other).is_none() {
                 continue;
             }
-            // Notes that cannot be read are of no known machine.
+            // Unreadable notes match no VM.
             let noted = Moving::load(&self.notes(&other), self.hypervisor()).await;
             let noted = noted.unwrap_or_default();
             let same = noted.and_then(|noted| noted.inherit(&self.notes(&own), (&self.target.name, &self.socket)));
@@ -177,7 +176,7 @@ impl<'a> Start<'a> {
         found
     }
 
-    /// Looks whether the machine can be made, and notes what it will be.
+    /// Checks that the VM can be created, and saves the plan.
     async fn plan(&self) -> Result<Moving, JobError> {
         if let Some((other, moving)) = self.inherited().await.pop() {
             tracing::info!(job = %other.0, "going on with a machine whose job was given up");
@@ -199,7 +198,7 @@ impl<'a> Start<'a> {
             let looks = define::look(config, &reader, &point, self.target, false);
             self.job.unless_stopped(looks).await?;
         }
-        // All of the disks will come here, and not only what the guest writes.
+        // The whole disks will be copied here, not only the guest's writes.
         if let Some((disk, source)) = Box::pin(lacking(&reader, &placed, Existing::Refuse)).await {
             return Err(WorkerError::Sink { disk, source }.into());
         }
@@ -208,7 +207,7 @@ impl<'a> Start<'a> {
         Ok(moving)
     }
 
-    /// Makes the images and the machine. ◆ What is replaced here is of an attempt that did not come to its end. No guest has seen it.
+    /// Creates the images and the VM. ◆ Anything replaced here is left from an unfinished attempt, and no guest has seen it.
     async fn prepare(&self, moving: &mut Moving) -> Result<Vec<String>, JobError> {
         let (reader, point) = self.open().await?;
         let placed = self.place(&point)?;
@@ -220,7 +219,7 @@ impl<'a> Start<'a> {
             return Ok(warnings);
         };
         let target = MachineTarget {
-            // It is started when later attempts know of it.
+            // Start the VM only after it is recorded for later attempts.
             start: false,
             ..self.target.clone()
         };
@@ -233,7 +232,7 @@ impl<'a> Start<'a> {
         Ok(warnings)
     }
 
-    /// Has the point served, and looks after the machine, until its disks are complete or the job is stopped.
+    /// Exports the point and supervises the VM, until its disks are complete or the job is stopped.
     async fn until_complete(&self, moving: &mut Moving, warnings: &mut Vec<String>) -> Result<(), JobError> {
         let processes = &self.job.processes;
         self.job.stop.set_needed(moving.is_prepared());
@@ -244,7 +243,7 @@ impl<'a> Start<'a> {
             self.folder.display()
         );
         processes.need(&self.process(), &need)?;
-        // ◆ Only now, when this job keeps the point. Their processes listen where the machine looks for its own.
+        // ◆ End the other jobs' processes only now that this job keeps the point. They listen on the socket that the VM uses.
         for (other, _) in self.inherited().await {
             processes.release(&other)?;
             processes.end(other, Word::End).await;
@@ -252,13 +251,13 @@ impl<'a> Start<'a> {
         let server = self.server();
         let client = server.reach().await?;
         tokio::select! {
-            // It ends when the job is stopped.
+            // `keep` returns when the job is stopped.
             served = server.keep(Some(client)) => served.and(Err(WorkerError::Interrupted.into())),
             moved = self.attend(&server, moving, warnings) => moved,
         }
     }
 
-    /// Does what is to be done, until nothing needs the point any more.
+    /// Runs the steps of the recovery until nothing needs the point.
     async fn attend(
         &self,
         server: &PointServer<'_>,
@@ -283,7 +282,7 @@ impl<'a> Start<'a> {
             let step = match step {
                 Ok(Step::Done) => return Ok(()),
                 Ok(step) => step,
-                // libvirt may be starting anew. The next attempt would come later than the next look.
+                // libvirt may be restarting. Retrying here is faster than a new attempt.
                 Err(error) if matches!(error.component(), Some(LiveError::Hypervisor(_))) && failures < FAILURES => {
                     failures += 1;
                     tracing::warn!(error = chain(&error), "could not look after the machine; trying again");
@@ -297,7 +296,7 @@ impl<'a> Start<'a> {
                 Err(error) => return Err(error),
             };
             if self.libvirt.is_none() {
-                // Whoever starts QEMU has to know them.
+                // The user needs the disks' paths to start QEMU.
                 self.job.activity.serve(moving.served());
             }
             progress.add_done(moving.done() - done);
@@ -308,7 +307,7 @@ impl<'a> Start<'a> {
         }
     }
 
-    /// Looks, and does what is to be done first.
+    /// Determines the next step and runs it.
     async fn take_step(&self, moving: &mut Moving, warnings: &mut Vec<String>) -> Result<Step, JobError> {
         let step = moving.next().await?;
         match step {

@@ -1,4 +1,4 @@
-//! Sees to one of several stores of a vault, for a lease.
+//! Maintains one store of a replicated vault, for a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -68,8 +68,8 @@ async fn run_task(job: &Job, work: &StoreWork) -> Result<Done, JobError> {
     }
 }
 
-/// ◆ Another store of the vault may be the same place, to which another URL leads. Then whoever empties this one empties that one, too, and perhaps the only copy is there.
-/// So every store that stays has to say that it is elsewhere.
+/// ◆ Two stores of the vault may be the same location under different URLs. Emptying one would then empty both, and perhaps delete the only copy.
+/// So every remaining store must prove that it is a different location.
 async fn refuse_shared_place(job: &Job, store: &VaultStore) -> Result<(), JobError> {
     let relayed = job.relayed();
     let stores = &job.lease.vault.stores;
@@ -94,13 +94,13 @@ async fn refuse_shared_place(job: &Job, store: &VaultStore) -> Result<(), JobErr
     }
 }
 
-/// ◆ If the disk of a folder is not mounted, nobody fills the one on which the empty folder is. Nobody mounts a bucket, so an empty one is filled again.
+/// ◆ Refuses an empty directory, whose disk may be unmounted: a copy would fill the file system below it. An empty bucket is refilled.
 pub(super) async fn refuse_empty_folder(job: &Job, store: &VaultStore) -> Result<(), JobError> {
     let is_new = store.standing == StoreStanding::New;
     let place = match job.unless_stopped(job.vaults.opened(&store.url, is_new)).await {
-        // That makes the folder of a new one.
+        // Opening a new store creates its directory, so this error counts.
         Err(error) if is_new => return Err(error),
-        // Whoever opens the vault says what is wrong with it.
+        // Opening the vault reports any other error later.
         opened => opened.ok().filter(|_| !is_new && store.url.starts_with("file:")),
     };
     if let Some(place) = place
@@ -164,7 +164,7 @@ async fn copy(job: &Job, store: &VaultStore, from: Reached, keeps: bool) -> Resu
     })
 }
 
-/// ◆ A copy job asks the main store alone what earlier cycles have moved, and deletes by that. If somebody has set the main store back, it does not know.
+/// ◆ A copy job learns only from the main store what earlier runs moved, and deletes accordingly. A rolled-back main store lacks that record.
 async fn check_main(job: &Job, vault: &JobVault) -> Result<(), JobError> {
     let main = vault.vault.copies().map(|copies| copies.main());
     let known = main.and_then(|main| {
@@ -175,7 +175,7 @@ async fn check_main(job: &Job, vault: &JobVault) -> Result<(), JobError> {
     let Some((main, pack)) = known.filter(|_| holds(Rule::Newest)) else {
         return Ok(());
     };
-    // One that does not answer deletes nothing either: what was moved cannot be read then.
+    // An unreachable main store causes no deletion either, because the record of moves cannot be read.
     if is_there(main.backend.as_ref(), &names::pack(pack))
         .await
         .unwrap_or(true)
@@ -194,24 +194,24 @@ async fn check_main(job: &Job, vault: &JobVault) -> Result<(), JobError> {
     });
     match doubted.await {
         Ok(()) => Err(WorkerError::from(error).into()),
-        // No other store is whole, so there is nothing better.
+        // No other store is in sync, so this one is the best available.
         Err(JobError::Refused { .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Whether nothing of a vault is there.
+/// Whether the store has neither a header nor packs.
 async fn is_emptied(store: &dyn Backend) -> Result<bool, Error> {
     match is_there(store, names::HEADER).await {
         Ok(false) => {}
-        // Somebody has just put another folder there, so nothing is left of this one. The next attempt looks into the new one.
+        // The directory was just replaced, so nothing is left of this one. The next attempt checks the new directory.
         Err(error) if matches!(cause(&error), Error::Backend(BackendError::Refused(..))) => return Ok(true),
         found => return Ok(!found?),
     }
     Ok(!has_objects(store, names::PACKS).await?)
 }
 
-/// Verifies one store, and mends from others what is damaged there. Only what is left is reported.
+/// Verifies one store, and repairs its damage from the others. Reports only the damage that remains.
 async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<Done, JobError> {
     refuse_empty_folder(job, store).await?;
     let vault = job.open_vault().await?;
@@ -256,7 +256,7 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<D
     };
     report.findings = job.unless_stopped(mender.mend(report.findings)).await?;
     report.marks = plan_marks(&report.findings, &BTreeMap::new(), &BTreeSet::new());
-    // ◆ The log has damaged packs mended, and has the store compared only if none is named. But only a compare brings whatever else is missing.
+    // ◆ The log schedules repairs for named packs, and a resync only if none is named. But only a resync restores other missing objects.
     let is_beside = |finding: &Finding| finding.kind.is_damage() && names::parse_pack(&finding.object).is_none();
     if !report.marks.damage.is_empty() && report.findings.iter().any(is_beside) {
         let (why, nowhere) = ("a verify misses more there than packs", Damage::default());
@@ -264,7 +264,7 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<D
             job.coordinator.doubt_store(job.lease.id, store.number, why, &nowhere)
         });
         match doubted.await {
-            // If it is refused, no other store is whole.
+            // A refusal means that no other store is in sync.
             Ok(()) | Err(JobError::Refused { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -272,7 +272,7 @@ async fn verify(job: &Job, store: &VaultStore, level: Option<Level>) -> Result<D
     Ok(verifying::done(&vault, &report, level.is_some()))
 }
 
-/// The newest visible point of an item, of another one for each session. The points of an item come newest first.
+/// Picks the newest visible point of one item. The item varies with the session. An item's points are listed newest first.
 fn tested(logged: &[LoggedPoint], session: SessionId) -> Option<PointId> {
     let mut newest: BTreeMap<ItemId, PointId> = BTreeMap::new();
     for logged in logged.iter().filter(|logged| logged.hidden_at.is_none()) {
@@ -282,7 +282,7 @@ fn tested(logged: &[LoggedPoint], session: SessionId) -> Option<PointId> {
     newest.into_values().nth(usize::try_from(number).ok()?)
 }
 
-/// Puts whole copies over damaged objects of a store.
+/// Replaces a store's damaged objects with intact copies.
 struct Mender<'a> {
     sources: Sources<'a>,
     target: &'a dyn Backend,
@@ -290,7 +290,7 @@ struct Mender<'a> {
 }
 
 impl Mender<'_> {
-    /// Returns what no other store has whole.
+    /// Returns the findings that could not be repaired.
     async fn mend(&self, findings: Vec<Finding>) -> Result<Vec<Finding>, JobError> {
         let (mut left, mut mended) = (Vec::new(), 0);
         for finding in findings {
@@ -307,8 +307,8 @@ impl Mender<'_> {
     }
 
     async fn is_mended(&self, name: &str) -> bool {
-        // ◆ If a manifest is missing, or what leads on from a pack, the store may also lack what that needs. It would show a point that it cannot restore. So such a
-        // store is compared, which brings everything in its order.
+        // ◆ If a manifest or a pack's redirect is missing, the store may also lack the data behind it. Copying only that object would publish a
+        // point that the store cannot restore. So the store gets a resync, which copies everything in the right order.
         let needs_more = names::parse_point(name).is_some() || names::parse_moved(name).is_some();
         if needs_more && !is_there(self.target, name).await.unwrap_or(false) {
             return false;
@@ -331,7 +331,7 @@ impl Mender<'_> {
     }
 }
 
-/// The coordinator, as the holder of the lease asks it.
+/// The copy job's port to the coordinator, under one lease.
 struct LeasePort {
     asking: Asking,
     store: u16,

@@ -1,4 +1,4 @@
-//! Does a part of a cycle that frees space, for a lease.
+//! Runs a step of garbage collection for a lease.
 
 use std::sync::Arc;
 
@@ -33,18 +33,18 @@ use crate::metrics::{Room, room_of};
 use crate::slots::Routed;
 use crate::sweep::{self, Evictor, SweepEngine, SweepPort};
 
-/// A store is full if less than one of so many bytes is free, as for the leader.
+/// A store is full if less than 1/`FULL` of it is free. The leader uses the same threshold.
 const FULL: u64 = 100;
-/// Moves may take one of so many free bytes.
+/// Moves may use 1/`MOVED_OF_FREE` of the free space.
 const MOVED_OF_FREE: u64 = 4;
 
 pub(super) fn profile(work: &SweepWork) -> JobProfile {
-    // Another attempt may write a list meanwhile. Only a deletion must not go on.
+    // Another attempt may write a pack list meanwhile. Only a deletion must stop when its lease expires.
     let deletes = work.step == SweepStep::Delete;
     JobProfile::new("sweep", if deletes { Mode::NeedsLease } else { Mode::Fenced })
 }
 
-/// Does the part. If the store takes no object, packs that no point needs are evicted.
+/// Runs the step. If the store is too full to accept an object, evicts packs that no point needs.
 pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
     let vault = job.open_vault().await?;
     let may_evict = !work.dry && matches!(work.step, SweepStep::Alone | SweepStep::Names | SweepStep::Delete);
@@ -53,7 +53,7 @@ pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
         done => return done,
     }
     let (engine, _) = engine(job, &vault, true).await?;
-    // A store that lacks its newest pack looks as if somebody had set it back.
+    // Keep each store's newest pack, because a store without it looks rolled back.
     let newest = job.lease.vault.stores.iter().filter_map(|store| store.last).collect();
     let has_evicted = job
         .unless_stopped(Box::pin(sweep::evict(
@@ -64,7 +64,7 @@ pub(super) async fn run(job: &Job, work: &SweepWork) -> Result<Done, JobError> {
         )))
         .await?;
     if has_evicted && work.step != SweepStep::Delete {
-        // The log has made this cycle void, and begins it anew.
+        // The log has voided this run, and restarts it.
         return Ok(done(&vault, Swept::default()));
     }
     let urgent = SweepWork {
@@ -92,7 +92,7 @@ async fn part(job: &Job, vault: &JobVault, work: &SweepWork) -> Result<Done, Job
     };
     let swept = Box::pin(sweep::run_part(&engine, work, steering)).await?;
     if let Some(routed) = routed {
-        // What was moved is found sooner.
+        // Wait for the index updates, so that moved data is found sooner.
         routed.settle().await;
     }
     Ok(done(vault, swept))
@@ -158,20 +158,19 @@ impl Evictor for StoreReports {
     }
 }
 
-/// What a part does in a store with so much room. The leader may not know yet how full the store is: a node that runs for one command has just begun.
-///
-/// Jobs that share the moves have to agree on them, and so only one that does everything decides by itself.
+/// Adapts the work to the store's free space. The leader may not know it yet, for example in a node that has just started for one command.
+/// Jobs that share the moves must agree on them, so only a job that runs all steps decides by itself.
 fn within(work: &SweepWork, room: Option<Room>) -> SweepWork {
     let mut work = work.clone();
     if let Some(Room { free, size }) = room.filter(|_| work.step == SweepStep::Alone && !work.dry) {
         work.urgent |= free < size / FULL;
-        // What is moved takes room before anything is deleted.
+        // Moved data takes space before anything is deleted.
         work.moves_max = work.moves_max.min(free / MOVED_OF_FREE);
     }
     work
 }
 
-/// The coordinator, as the holder of a lease asks it.
+/// The sweep's port to the coordinator, under one lease.
 struct LeasePort {
     asking: Asking,
     vault: Arc<Vault>,
@@ -185,7 +184,7 @@ impl LeasePort {
     }
 }
 
-/// What the pipeline hears of an error.
+/// Converts a job's error into the error that the pipeline receives.
 pub(super) fn told(error: JobError) -> ControlError {
     match error {
         JobError::Worker(WorkerError::Control(error)) => error,
@@ -225,11 +224,11 @@ impl SweepPort for LeasePort {
         ))
         .await;
         match written {
-            // Another job has put a newer one meanwhile.
+            // Another job has written a newer catalogue meanwhile.
             Ok(_) | Err(JobError::LaterCatalogue { .. }) => {}
             Err(error) => return Err(told(error)),
         }
-        // ◆ Nothing is deleted before whoever takes the vault over finds this list.
+        // ◆ Delete nothing until a takeover would find this pack list.
         match self.is_named(list).await? {
             true => Ok(()),
             false => {

@@ -22,13 +22,13 @@ use crate::agent::vaults::JobVault;
 use crate::damage;
 use crate::error::WorkerError;
 
-/// Findings that are reported in words.
+/// Findings that the log records as text.
 const FINDINGS_NAMED: usize = 20;
-/// Findings that are told in detail to whoever waits: some hundred bytes each.
+/// Findings that a waiting client receives in detail, at a few hundred bytes each.
 const FINDINGS_DETAILED: usize = 1000;
-/// Longest line of one, characters.
+/// Maximum length of a finding's line, in characters.
 const LINE_MAX: usize = 500;
-/// Harmed points that are reported: what one entry of the log takes.
+/// Damaged points that are reported: as many as fit in one log entry.
 const HARMED_MAX: usize = 10_000;
 
 pub(super) const PROFILE: JobProfile = JobProfile::new("verify", Mode::Fenced);
@@ -54,7 +54,7 @@ pub(super) async fn run(job: &Job, work: &VerifyWork) -> Result<Done, JobError> 
     Ok(done(&vault, &report, work.point.is_none()))
 }
 
-/// Reports the lifecycle rules of the store at `url`, and tells the verify which packs are archived there. Folders have neither.
+/// Reports the lifecycle rules of the store at `url`, and tells the verify which packs are archived there. Directories have neither.
 pub(super) async fn surveyed(job: &Job, target: Target, url: &str, store: &dyn Backend) -> Result<Target, JobError> {
     let surveying = async {
         job.reports().survey(url).await;
@@ -67,7 +67,7 @@ pub(super) async fn surveyed(job: &Job, target: Target, url: &str, store: &dyn B
     job.unless_stopped(surveying).await
 }
 
-/// Evicted packs are missing, although the newest list still has them. That is no finding unless a point needs them.
+/// Evicted packs are missing, although the newest pack list still names them. That is an error only if a point needs them.
 pub(super) fn excuse_evicted(job: &Job, report: &mut Report) {
     let is_evicted = |pack| damage::is_in(&job.lease.vault.evicted, pack);
     report
@@ -75,7 +75,7 @@ pub(super) fn excuse_evicted(job: &Job, report: &mut Report) {
         .retain(|finding| !finding.harms.is_empty() || !names::parse_pack(&finding.object).is_some_and(is_evicted));
 }
 
-/// Whether a verify came to its end and knew everything that it met.
+/// Fails if the verify was interrupted, or if it met unsupported objects and no damage.
 pub(super) fn check(report: &Report) -> Result<(), JobError> {
     if !report.is_complete {
         return Err(WorkerError::Interrupted.into());
@@ -94,7 +94,7 @@ pub(super) fn done(vault: &JobVault, report: &Report, is_of_vault: bool) -> Done
     done_after(vault.meter().requests(), report, is_of_vault)
 }
 
-/// As [`done`], after so many requests.
+/// Like [`done`], with the given request counts.
 pub(super) fn done_after(requests: Requests, report: &Report, is_of_vault: bool) -> Done {
     let counts = Counts {
         bytes_read: report.checked.bytes,
@@ -111,7 +111,7 @@ pub(super) fn done_after(requests: Requests, report: &Report, is_of_vault: bool)
     }
 }
 
-/// The points that must exist, as the log knows them. Ask for them before listing anything, so that nobody expects a point that is made meanwhile.
+/// Gets the expected points from the log. Call this before any listing, so that a point created meanwhile is not expected.
 async fn options(job: &Job, work: &VerifyWork) -> Result<Options, JobError> {
     let Some(point) = work.point else {
         let logged = job
@@ -137,7 +137,7 @@ async fn options(job: &Job, work: &VerifyWork) -> Result<Options, JobError> {
     Ok(expect(Scope::Point(point), &logged))
 }
 
-/// Hidden points are expected too: they can be shown again until they are swept.
+/// Soft-deleted points are expected too, because they can be undeleted until garbage collection.
 pub(super) fn expect(scope: Scope, logged: &[LoggedPoint]) -> Options {
     Options {
         scope,
@@ -150,7 +150,7 @@ pub(super) fn expect(scope: Scope, logged: &[LoggedPoint]) -> Options {
     }
 }
 
-/// Tells the index what is lost, so that the next backup stores it again. The findings are reported in any case.
+/// Marks lost data in the index, so that the next backup stores it again. The findings are reported even if this fails.
 async fn mark(job: &Job, vault: &JobVault, report: &Report) {
     let Some(claim) = job.lease.vault.claim.filter(|_| !report.marks.is_empty()) else {
         return;
@@ -165,7 +165,7 @@ async fn mark(job: &Job, vault: &JobVault, report: &Report) {
     }
 }
 
-/// A report in detail, with so many findings and harmed points at most.
+/// Builds the detailed report, with at most `findings_max` findings and `harmed_max` damaged points.
 pub fn verify_report(report: &Report, findings_max: usize, harmed_max: usize) -> v1::VerifyReport {
     let id = |point: &PointId| point.0.to_vec().into();
     let checked = report.checked;
