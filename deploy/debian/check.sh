@@ -63,5 +63,5 @@ in_root dpkg --remove tresor >"$layer/log" 2>&1 || { cat "$layer/log" >&2; fail 
 in_root dpkg --purge tresor >"$layer/log" 2>&1 || { cat "$layer/log" >&2; fail "it cannot be purged"; }
 [ ! -e "$root/etc/tresor/worker.env" ] || fail "a purge left settings"
 [ "$(cat "$root/var/lib/tresor/keys/key")" = secret ] || fail "a purge took a key away"
-grep -q 'the folder /var/lib/tresor and the user tresor stay' "$layer/log" || fail "a purge does not say what it left"
+grep -q 'the directory /var/lib/tresor and the user tresor stay' "$layer/log" || fail "a purge does not say what it left"
 echo "installed, upgraded, removed and purged; keys stayed"

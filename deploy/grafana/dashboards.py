@@ -153,7 +153,7 @@ def fleet():
     def state(word, title, description, thresholds):
         return stat(title, description, "short", f'max({C}items_by_state{{state="{word}"}})', thresholds)
 
-    return dashboard("tresor-fleet", "Tresor: is everything safe?", "This page shows whether every machine is protected, and which ones are not. If everything is green, all machines are safe.", [
+    return dashboard("tresor-fleet", "Tresor: is everything safe?", "This page shows whether every VM is protected, and which ones are not. If everything is green, all VMs are safe.", [
         ("In ten seconds", [
             stat("Verdict", "This is the first line of `tresor status`. It also counts damaged points and stores in danger.", "short", f'max({C}verdict{{state="safe"}})', GOOD_FROM_ONE, text=[(0, "not safe"), (1, "safe")]),
             state("ok", "Safe", "These items have a whole point that is as new as their policy demands.", None),
@@ -165,8 +165,8 @@ def fleet():
             stat("Leader", "This says whether a coordinator leads the cluster.", "short", f"max({C}is_leader)", GOOD_FROM_ONE, text=[(0, "none"), (1, "there")]),
             stat("Coordinators to spare", "The cluster goes on working if this many more coordinators fail. With one coordinator it is always 0.", "short", f"max({C}quorum_spare)", steps((0, YELLOW), (1, GREEN), first=RED)),
             stat("Workers ready", "These workers reported in the last 25 seconds.", "short", f'max({C}workers{{state="ready"}})', GOOD_FROM_ONE),
-            stat("Workers silent", "These workers have not reported for 25 seconds.", "short", f'max({C}workers{{state="silent"}})', WARN_ABOVE_ZERO),
-            stat("Findings", "Verifies found these problems, and no later verify has found them mended. Vaults that were never verified add nothing.", "short", f"sum(max by (vault) ({C}vault_findings)) or vector(0)", BAD_ABOVE_ZERO),
+            stat("Workers offline", "These workers have not reported for 25 seconds.", "short", f'max({C}workers{{state="silent"}})', WARN_ABOVE_ZERO),
+            stat("Findings", "Verifies found these problems, and no later verify has found them repaired. Vaults that were never verified add nothing.", "short", f"sum(max by (vault) ({C}vault_findings)) or vector(0)", BAD_ABOVE_ZERO),
             stat("Expiry", "Expiry removes old points. It stops until somebody confirms a clock that jumped, or a recovered cluster.", "short", f"max({C}expiry_stopped)", BAD_ABOVE_ZERO, text=[(0, "runs"), (1, "stopped")]),
         ]),
         ("In a minute", [
@@ -175,21 +175,21 @@ def fleet():
             table("Items by policy and state", "`tresor status` shows the same numbers.", "short", f"max by (policy, state) ({C}policy_items) > 0"),
             table("Alerts that fire", "Each alert has a page in docs/runbooks that tells what to do.", "short", 'ALERTS{alertname=~"Tresor.*"} or vector(0)'),
             series("Visible points by consistency", "`crash` means that the disks are as after a power cut.", "short", [(f"max by (consistency) ({C}points_by_consistency)", "{{consistency}}")], stack=True),
-            series("Points with a mark", "Tresor removes hidden points within days. It keeps held points, whatever the retention says. In harmed points a verify found damage.", "short", [(f"max by (mark) ({C}points_by_mark)", "{{mark}}")]),
+            series("Points with a mark", "Tresor removes hidden points within days. It keeps held points, whatever the retention says. `harmed` means that a verify found damage.", "short", [(f"max by (mark) ({C}points_by_mark)", "{{mark}}")]),
         ]),
-        ("Running machines", [
-            stat("New", "No rule protects these machines. `tresor item discover --standing new` names them.", "short", f'max({C}machines{{standing="new"}})', WARN_ABOVE_ZERO),
-            stat("Gone", "These machines are protected, but no worker sees them. `tresor item discover --standing gone` names them.", "short", f'max({C}machines{{standing="gone"}})', WARN_ABOVE_ZERO),
-            stat("Left paused in 24 h", "These machines paused during their backups, and did not go on.", "short", f'sum(increase({W}machines_paused_total{{outcome="left"}}[24h])) or vector(0)', BAD_ABOVE_ZERO),
+        ("Running VMs", [
+            stat("New", "No rule protects these VMs. `tresor item discover --standing new` names them.", "short", f'max({C}machines{{standing="new"}})', WARN_ABOVE_ZERO),
+            stat("Gone", "These VMs are protected, but no worker sees them. `tresor item discover --standing gone` names them.", "short", f'max({C}machines{{standing="gone"}})', WARN_ABOVE_ZERO),
+            stat("Left paused in 24 h", "These VMs paused during their backups, and did not go on.", "short", f'sum(increase({W}machines_paused_total{{outcome="left"}}[24h])) or vector(0)', BAD_ABOVE_ZERO),
             stat("Not thawed in 24 h", "A backup froze these guests, and the guest agent did not thaw them in order.", "short", f'sum(increase({W}machine_holds_total{{outcome="stuck"}}[24h])) or vector(0)', BAD_ABOVE_ZERO),
-            stat("Ended early in 24 h", "These backups ended before all data was read, so that their machines did not suffer.", "short", f"sum(increase({W}machine_jobs_ended_early_total[24h])) or vector(0)", WARN_ABOVE_ZERO),
-            stat("Wrong records in 30 d", "These disks' records of changes lacked some. Backups read all data of their machines since then.", "short", f"sum(increase({W}change_records_wrong_total[30d])) or vector(0)", BAD_ABOVE_ZERO),
-            series("How disks are read", "Disks per second. changes: only what the machine has changed. Each other word is a reason to read all of the disk.", "cps", [(f"sum by (read) (rate({W}machine_disks_total[{RATE}]))", "{{read}}")], stack=True),
+            stat("Ended early in 24 h", "These backups ended before all data was read, so that their VMs did not suffer.", "short", f"sum(increase({W}machine_jobs_ended_early_total[24h])) or vector(0)", WARN_ABOVE_ZERO),
+            stat("Wrong bitmaps in 30 d", "These disks' dirty bitmaps missed changes. Backups read all data of their VMs since then.", "short", f"sum(increase({W}change_records_wrong_total[30d])) or vector(0)", BAD_ABOVE_ZERO),
+            series("How disks are read", "Disks per second. changes: only what the VM has changed. Each other word is a reason to read all of the disk.", "cps", [(f"sum by (read) (rate({W}machine_disks_total[{RATE}]))", "{{read}}")], stack=True),
             series("How long guests are held", "The average time for which a backup holds a guest while it begins. Programs in the guest wait meanwhile.", "s", [(f"sum(rate({W}machine_held_seconds_total[{RATE}])) / clamp_min(sum(rate({W}machine_holds_total[{RATE}])), 0.000001)", "held")]),
         ]),
         ("Proof", [
             bars("Since the last verify of each vault", "Only verifies that read the whole vault count. For a vault without one, the time begins when the vault was added.", "s", (f"time() - max by (vault) ({C}vault_verified_timestamp_seconds or {C}vault_added_timestamp_seconds)", "{{vault}}"), steps((20 * 86400, YELLOW), (40 * 86400, RED))),
-            bars("Harmed points", "These points of each vault are damaged.", "short", (f"max by (vault) ({C}vault_points_harmed)", "{{vault}}"), BAD_ABOVE_ZERO),
+            bars("Damaged points", "These points of each vault are damaged.", "short", (f"max by (vault) ({C}vault_points_harmed)", "{{vault}}"), BAD_ABOVE_ZERO),
             series("Catalogues behind", "Each vault has a catalogue, from which you can recover the cluster if all coordinators are lost. This shows how long it has lacked newer changes.", "s", [(f"max by (vault) ({C}vault_catalogue_behind_seconds)", "{{vault}}")], steps((6 * 3600, RED))),
             series("Audit trail", "Every change and every restore adds an entry. The graph shows entries per second.", "cps", [(f"max(rate({C}audit_entries_total[{RATE}]))", "entries")]),
         ]),
@@ -209,7 +209,7 @@ def jobs():
         ]),
         ("How they end", [
             series("Ended jobs", "Jobs that ended per second, by kind and outcome.", "cps", [(f"sum by (kind, outcome) (rate({C}jobs_ended_total[{RATE}]))", "{{kind}} {{outcome}}")]),
-            series("Failed attempts by reason", "Only attempts of ended jobs count. `lost` means that the worker became silent.", "cps", [(f"sum by (kind, reason) (rate({C}attempts_failed_total[{RATE}]))", "{{kind}} {{reason}}")]),
+            series("Failed attempts by reason", "Only attempts of ended jobs count. `lost` means that the worker went offline.", "cps", [(f"sum by (kind, reason) (rate({C}attempts_failed_total[{RATE}]))", "{{kind}} {{reason}}")]),
             series("Attempts on workers", "Ended attempts per second, as the workers count them.", "cps", [(f"sum by (work, outcome) (rate({W}attempts_total[{RATE}]))", "{{work}} {{outcome}}")]),
             series("Waiting and running", "Open jobs by state, and the jobs that workers run.", "short", [(f"max by (state) ({C}jobs)", "{{state}}"), (f"sum(max by (worker) ({C}worker_jobs))", "on workers")]),
         ]),
@@ -250,7 +250,7 @@ def throughput():
 
 def stores():
     of = 'store=~"$store"'
-    return dashboard("tresor-stores", "Tresor: stores and cost", "This page shows the requests to each store, its answers, what it holds, what it lacks, and how its space is freed.", [
+    return dashboard("tresor-stores", "Tresor: stores and cost", "This page shows the requests to each store, its answers, what it holds, what it lacks, and its garbage collection.", [
         ("Requests", [
             series("Requests", "Providers charge for these requests. Each operation may have its own price.", "reqps", [(f"sum by (operation) (rate({W}store_requests_total{{{of}}}[{RATE}]))", "{{operation}}")]),
             series("Time of a request", "The average time until a store answered.", "s", [(f"sum by (operation) (rate({W}store_request_seconds_total{{{of}}}[{RATE}])) / clamp_min(sum by (operation) (rate({W}store_requests_total{{{of},operation!=\"list\"}}[{RATE}])), 0.000001)", "{{operation}}")]),
@@ -260,14 +260,14 @@ def stores():
         ("Bytes", [
             series("Traffic", "Bytes of successful requests.", "Bps", [(f"sum by (store, direction) (rate({W}store_bytes_total{{{of}}}[{RATE}]))", "{{store}} {{direction}}")]),
             bars("Put into each vault", "Bytes that successful jobs put into each vault. The number does not shrink when data is deleted.", "bytes", (f"max by (vault) ({C}vault_put_bytes)", "{{vault}}")),
-            bars("Room left", "Free space of the stores that are folders.", "percentunit", (f'min by (place) ({W}disk_free_bytes{{place!="worker"}} / {W}disk_size_bytes{{place!="worker"}})', "{{place}}"), steps((0.1, YELLOW), (0.2, GREEN), first=RED), top=1, bottom=0),
+            bars("Room left", "Free space of the stores that are directories.", "percentunit", (f'min by (place) ({W}disk_free_bytes{{place!="worker"}} / {W}disk_size_bytes{{place!="worker"}})', "{{place}}"), steps((0.1, YELLOW), (0.2, GREEN), first=RED), top=1, bottom=0),
             stat("Requests in 30 days, at this rate", "The requests of the last day, times 30.", "short", f"sum(increase({W}store_requests_total{{{of}}}[24h])) * 30", width=12),
         ]),
         ("Space", [
-            series("Stored and needed", "The size of each vault, as the newest cycle found it, and how much of it the points need.", "bytes", [(f"max by (vault) ({C}vault_stored_bytes)", "{{vault}} stored"), (f"max by (vault) ({C}vault_needed_bytes)", "{{vault}} needed")]),
-            bars("Will be freed", "No point needs this data. A cycle deletes it after a day, and after the end of older backups.", "bytes", (f"max by (vault) ({C}vault_struck_bytes)", "{{vault}}")),
-            series("Freed in a day", "Bytes that cycles deleted in the last 24 hours.", "bytes", [(f"max by (vault) (increase({C}vault_freed_bytes_total[24h]))", "{{vault}}")]),
-            bars("Failed cycles", "So many cycles have failed in a row. `tresor status` tells the reason.", "short", (f"max by (vault) ({C}vault_sweep_failures)", "{{vault}}"), BAD_ABOVE_ZERO),
+            series("Stored and needed", "The size of each vault, as the newest garbage collection run found it, and how much of it the points need.", "bytes", [(f"max by (vault) ({C}vault_stored_bytes)", "{{vault}} stored"), (f"max by (vault) ({C}vault_needed_bytes)", "{{vault}} needed")]),
+            bars("Will be freed", "No point needs this data. Garbage collection deletes it after a day, and after the end of older backups.", "bytes", (f"max by (vault) ({C}vault_struck_bytes)", "{{vault}}")),
+            series("Freed in a day", "Bytes that garbage collection deleted in the last 24 hours.", "bytes", [(f"max by (vault) (increase({C}vault_freed_bytes_total[24h]))", "{{vault}}")]),
+            bars("Failed garbage collection runs", "So many runs have failed in a row. `tresor status` tells the reason.", "short", (f"max by (vault) ({C}vault_sweep_failures)", "{{vault}}"), BAD_ABOVE_ZERO),
         ]),
         ("Copies", [
             bars("Behind", "For how long each store has lacked something that other stores of its vault have.", "s", (f"max by (vault, store) ({C}store_behind_seconds)", "{{vault}}: {{store}}"), steps((3600, YELLOW), (24 * 3600, RED))),
@@ -292,7 +292,7 @@ def coordinators():
             stat("Voters", "These coordinators vote.", "short", f'max({C}members{{role="voter"}})'),
             stat("Term", "The Raft term grows with every election.", "short", f"max({C}term)"),
             stat("Certificate ends in", "This is the coordinator's certificate that ends first.", "s", f"min({C}certificate_end_timestamp_seconds) - time()", steps((7 * 86400, GREEN), first=RED)),
-            stat("Authority ends in", "After this time the certificate of the cluster's authority ends.", "s", f"min({C}authority_end_timestamp_seconds) - time()", steps((90 * 86400, GREEN), first=RED)),
+            stat("CA ends in", "After this time the certificate of the cluster's CA ends.", "s", f"min({C}authority_end_timestamp_seconds) - time()", steps((90 * 86400, GREEN), first=RED)),
         ]),
         ("Log", [
             series("Entries", "Log entries that each coordinator applies per second.", "cps", [(f"rate({C}applied_index[{RATE}])", "{{instance}}")]),
@@ -303,14 +303,14 @@ def coordinators():
             series("Snapshots", "Snapshots that coordinators send to each other, per second.", "cps", [(f"rate({C}snapshots_total[{RATE}])", "{{instance}} {{what}}")]),
         ]),
         ("Members", [
-            series("Reachable", "1 if the leader has heard from the coordinator in the last two seconds.", "short", [(f"max by (member) ({C}member_reachable)", "{{member}}")], top=1),
+            series("Reachable", "1 if the leader has seen the coordinator in the last two seconds.", "short", [(f"max by (member) ({C}member_reachable)", "{{member}}")], top=1),
             series("Clocks", "How far the clock of each coordinator and worker is ahead of the leader's.", "s", [(f"max by (member) ({C}member_clock_offset_seconds)", "{{member}}"), (f"max by (worker) ({C}worker_clock_offset_seconds)", "{{worker}}")], bottom=-60),
             series("Calls", "Answered calls, by code, and calls that coordinators forwarded to the leader.", "reqps", [(f"sum by (code) (rate({C}requests_total[{RATE}]))", "{{code}}"), (f"sum(rate({C}requests_forwarded_total[{RATE}]))", "forwarded")]),
             series("Refused calls", "Calls that coordinators refused, by reason.", "reqps", [(f"sum by (reason) (rate({C}requests_denied_total[{RATE}])) or sum(rate({C}requests_total[{RATE}])) * 0", "{{reason}}")]),
         ]),
         ("Room", [
             bars("Limits of the cluster", "At 100 % the cluster can make no more of these.", "percentunit", (f"max by (what) ({C}bound_used_ratio)", "{{what}}"), steps((0.8, YELLOW), (0.9, RED)), top=1, bottom=0),
-            series("Free space", "Free space on the disk of each coordinator's folder.", "percentunit", [(f"{C}disk_free_bytes / {C}disk_size_bytes", "{{instance}}")], top=1),
+            series("Free space", "Free space on the disk of each coordinator's directory.", "percentunit", [(f"{C}disk_free_bytes / {C}disk_size_bytes", "{{instance}}")], top=1),
             series("Log and state on disk", "The size of each coordinator's files.", "bytes", [(f"{C}store_bytes", "{{instance}}")]),
             series("Memory", "The resident memory of each coordinator.", "bytes", [(f"process_resident_memory_bytes * on (instance) group_left () ({C}has_leader * 0 + 1)", "{{instance}}")]),
             bars("Slots of the index", "The index has 4096 slots. Usually each is granted to a worker, which answers for it.", "short", (f"max by (state) ({C}slots)", "{{state}}"), width=6),
@@ -325,9 +325,9 @@ def worker():
     return dashboard("tresor-worker", "Tresor: one worker", "This page shows what one worker does, and what it lacks.", [
         ("Now", [
             stat("Registered", "This says whether the worker is registered with a coordinator.", "short", f"{W}registered{of}", GOOD_FROM_ONE, text=[(0, "no"), (1, "yes")]),
-            stat("Coordinator silent", "No coordinator has answered the worker for this time.", "s", f"{W}coordinator_silent_seconds{of}", steps((15, YELLOW), (30, RED))),
+            stat("Coordinator last seen", "No coordinator has answered the worker for this time.", "s", f"{W}coordinator_silent_seconds{of}", steps((15, YELLOW), (30, RED))),
             stat("Jobs", "The worker runs these jobs now.", "short", f"sum({W}attempts_running{of}) or vector(0)"),
-            stat("Permits", "The worker may run this many jobs at a time.", "short", f"{W}permits{of}"),
+            stat("Max concurrent jobs", "The worker may run this many jobs at a time.", "short", f"{W}permits{of}"),
             stat("Drained", "A drained worker gets no new jobs.", "short", f"{W}drained{of}", WARN_ABOVE_ZERO, text=[(0, "no"), (1, "yes")]),
             stat("Certificate ends in", "The worker renews its certificate ten days before the end.", "s", f"{W}certificate_end_timestamp_seconds{of} - time()", steps((7 * 86400, GREEN), first=RED)),
             table("This worker", "The worker's name, region and version.", "short", f"{W}info{of}", width=24),
@@ -340,9 +340,9 @@ def worker():
             series("Duration of attempts, 95 %", "95 % of the attempts needed less time.", "s", [(f"histogram_quantile(0.95, sum by (le, work) (rate({W}attempt_seconds_bucket{of}[{RATE}]))) >= 0 or max by (work) ({W}attempt_seconds_count{of}) * 0", "{{work}}")]),
             series("Heartbeats", "The worker's heartbeats renew the leases of its jobs.", "cps", [(f"sum by (outcome) (rate({W}beats_total{of}[{RATE}]))", "{{outcome}}")]),
         ]),
-        ("Running machines", [
-            series("Machines", "The machines on the worker's host, by state.", "short", [(f"{W}machines{of}", "{{state}}")], width=8, stack=True),
-            series("How disks are read", "Disks per second. changes: only what the machine has changed. Each other word is a reason to read all of the disk.", "cps", [(f"sum by (read) (rate({W}machine_disks_total{of}[{RATE}]))", "{{read}}")], width=8, stack=True),
+        ("Running VMs", [
+            series("VMs", "The VMs on the worker's host, by state.", "short", [(f"{W}machines{of}", "{{state}}")], width=8, stack=True),
+            series("How disks are read", "Disks per second. changes: only what the VM has changed. Each other word is a reason to read all of the disk.", "cps", [(f"sum by (read) (rate({W}machine_disks_total{of}[{RATE}]))", "{{read}}")], width=8, stack=True),
             series("How guests are held", "Backups per second, by what became of the freeze.", "cps", [(f"sum by (outcome) (rate({W}machine_holds_total{of}[{RATE}]))", "{{outcome}}")], width=8, stack=True),
         ]),
         ("Index", [
@@ -358,7 +358,7 @@ def worker():
         ("The process", [
             series("Memory", "The worker's resident memory.", "bytes", [(f"process_resident_memory_bytes{of}", "resident")], width=8),
             series("Processors", "The worker uses this many cores.", "short", [(f"rate(process_cpu_seconds_total{of}[{RATE}])", "cores")], width=8),
-            series("Disks", "The free share of the worker's disk, and of stores that are folders.", "percentunit", [(f"{W}disk_free_bytes{of} / {W}disk_size_bytes{of}", "{{place}}")], width=8, top=1),
+            series("Disks", "The free share of the worker's disk, and of stores that are directories.", "percentunit", [(f"{W}disk_free_bytes{of} / {W}disk_size_bytes{of}", "{{place}}")], width=8, top=1),
             series("Files", "Open files, and the most that the worker may open.", "short", [(f"process_open_fds{of}", "open"), (f"process_max_fds{of}", "at most")], width=8),
             series("Stores", "Requests per second to each store.", "reqps", [(f"sum by (store) (rate({W}store_requests_total{of}[{RATE}]))", "{{store}}")], width=8),
             series("Verify findings", "Problems that the worker's verifies found, per second.", "cps", [(f"sum(rate({W}verify_findings_total{of}[{RATE}]))", "findings")], width=8),
@@ -368,7 +368,7 @@ def worker():
 
 def item():
     of = '{item="$item",vault=~"$vault"}'
-    return dashboard("tresor-item", "Tresor: one item", "This page shows one machine. It needs coordinators that were started with --item-metrics.", [
+    return dashboard("tresor-item", "Tresor: one item", "This page shows one item. It needs coordinators that were started with --item-metrics.", [
         ("Now", [
             table("State", "`tresor item show NAME` tells the same state, and `tresor explain item NAME` tells the reason.", "short", f"max by (item, vault, state) (tresor_item_state{of}) == 1", width=8),
             stat("Newest point", "The age of the newest point.", "s", f"time() - max(tresor_item_point_timestamp_seconds{of})", steps((86400, YELLOW), (2 * 86400, RED)), width=8),

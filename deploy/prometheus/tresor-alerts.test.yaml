@@ -136,7 +136,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "critical"}
             exp_annotations:
-              summary: "No coordinator reports the state of the items, so other alerts may be silent"
+              summary: "No coordinator reports the state of the items, so other alerts may not fire"
               runbook_url: docs/runbooks/TresorNotWatched.md
   - name: TresorItemsLate
     interval: 1m
@@ -371,7 +371,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning"}
             exp_annotations:
-              summary: "The certificate of the cluster's authority ends in 29d 22h 50m 0s"
+              summary: "The certificate of the cluster's CA ends in 29d 22h 50m 0s"
               runbook_url: docs/runbooks/TresorAuthorityEnding.md
   - name: TresorLoginsRefused
     interval: 1m
@@ -426,7 +426,7 @@ tests:
         exp_alerts:
           - exp_labels: {worker: "w2", severity: "warning"}
             exp_annotations:
-              summary: "Worker w2 is silent"
+              summary: "Worker w2 is offline"
               runbook_url: docs/runbooks/TresorWorkerDown.md
   - name: TresorWorkerDiskFilling
     interval: 1m
@@ -534,7 +534,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: "w1:7423", severity: "critical"}
             exp_annotations:
-              summary: "A machine on the host of worker w1:7423 paused during its backup, and did not go on"
+              summary: "A VM on the host of worker w1:7423 paused during its backup, and did not go on"
               runbook_url: docs/runbooks/TresorMachineLeftPaused.md
   - name: TresorMachineNotThawed
     interval: 1m
@@ -558,7 +558,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: "w1:7423", severity: "warning"}
             exp_annotations:
-              summary: "A machine's backup on the host of worker w1:7423 ended early, because its scratch space was nearly full or did not answer"
+              summary: "A VM's backup on the host of worker w1:7423 ended early, because its scratch space was nearly full or did not answer"
               runbook_url: docs/runbooks/TresorScratchShort.md
   - name: TresorChangeRecordWrong
     interval: 1m
@@ -570,7 +570,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: "w1:7423", severity: "warning"}
             exp_annotations:
-              summary: "A machine's record of changes on the host of worker w1:7423 was wrong"
+              summary: "A VM's dirty bitmap on the host of worker w1:7423 was wrong"
               runbook_url: docs/runbooks/TresorChangeRecordWrong.md
   - name: TresorVerifyFindings
     interval: 1m
@@ -645,7 +645,7 @@ tests:
         exp_alerts:
           - exp_labels: {vault: "main", severity: "warning"}
             exp_annotations:
-              summary: "The last 4 cycles that free space in vault main failed"
+              summary: "The last 4 garbage collection runs in vault main failed"
               runbook_url: docs/runbooks/TresorSpaceNotFreed.md
   - name: TresorCycleEndless
     interval: 1m
@@ -657,7 +657,7 @@ tests:
         exp_alerts:
           - exp_labels: {vault: "main", severity: "warning"}
             exp_annotations:
-              summary: "A cycle that frees space in vault main has been running for 2d 0h 2m 0s"
+              summary: "Garbage collection in vault main has been running for 2d 0h 2m 0s"
               runbook_url: docs/runbooks/TresorCycleEndless.md
   - name: TresorNothingToFree
     interval: 1m

@@ -10,7 +10,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: No coordinator reports the state of the items, so other alerts may be silent
+          summary: No coordinator reports the state of the items, so other alerts may not fire
           runbook_url: docs/runbooks/TresorNotWatched.md
       - alert: TresorItemsLate
         expr: max(tresor_coordinator_items_late) > 0
@@ -146,7 +146,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of the cluster's authority ends in {{ $value | humanizeDuration }}"
+          summary: "The certificate of the cluster's CA ends in {{ $value | humanizeDuration }}"
           runbook_url: docs/runbooks/TresorAuthorityEnding.md
       - alert: TresorLoginsRefused
         expr: sum(increase(tresor_coordinator_requests_denied_total{reason=~"token|guesses|certificate"}[10m])) > 50
@@ -170,7 +170,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Worker {{ $labels.worker }} is silent"
+          summary: "Worker {{ $labels.worker }} is offline"
           runbook_url: docs/runbooks/TresorWorkerDown.md
       - alert: TresorWorkerDiskFilling
         expr: tresor_worker_disk_free_bytes{place="worker"} / tresor_worker_disk_size_bytes{place="worker"} < 0.1
@@ -228,7 +228,7 @@ groups:
         expr: sum by (instance) (increase(tresor_worker_machines_paused_total{outcome="left"}[1h])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "A machine on the host of worker {{ $labels.instance }} paused during its backup, and did not go on"
+          summary: "A VM on the host of worker {{ $labels.instance }} paused during its backup, and did not go on"
           runbook_url: docs/runbooks/TresorMachineLeftPaused.md
       - alert: TresorMachineNotThawed
         expr: sum by (instance) (increase(tresor_worker_machine_holds_total{outcome="stuck"}[1h])) > 0
@@ -240,13 +240,13 @@ groups:
         expr: sum by (instance) (increase(tresor_worker_machine_jobs_ended_early_total{why=~"scratch_.*"}[1d])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A machine's backup on the host of worker {{ $labels.instance }} ended early, because its scratch space was nearly full or did not answer"
+          summary: "A VM's backup on the host of worker {{ $labels.instance }} ended early, because its scratch space was nearly full or did not answer"
           runbook_url: docs/runbooks/TresorScratchShort.md
       - alert: TresorChangeRecordWrong
         expr: sum by (instance) (increase(tresor_worker_change_records_wrong_total[1d])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A machine's record of changes on the host of worker {{ $labels.instance }} was wrong"
+          summary: "A VM's dirty bitmap on the host of worker {{ $labels.instance }} was wrong"
           runbook_url: docs/runbooks/TresorChangeRecordWrong.md
   - name: tresor-vaults
     rules:
@@ -290,13 +290,13 @@ groups:
         expr: max by (vault) (tresor_coordinator_vault_sweep_failures) > 3
         labels: {severity: warning}
         annotations:
-          summary: "The last {{ $value }} cycles that free space in vault {{ $labels.vault }} failed"
+          summary: "The last {{ $value }} garbage collection runs in vault {{ $labels.vault }} failed"
           runbook_url: docs/runbooks/TresorSpaceNotFreed.md
       - alert: TresorCycleEndless
         expr: max by (vault) (tresor_coordinator_vault_sweep_age_seconds) > 2 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "A cycle that frees space in vault {{ $labels.vault }} has been running for {{ $value | humanizeDuration }}"
+          summary: "Garbage collection in vault {{ $labels.vault }} has been running for {{ $value | humanizeDuration }}"
           runbook_url: docs/runbooks/TresorCycleEndless.md
       - alert: TresorNothingToFree
         expr: >-
