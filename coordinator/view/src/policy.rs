@@ -199,7 +199,7 @@ pub fn words(spec: &PolicySpec) -> Vec<String> {
             span_in_words(LATE_GRACE_MS)
         )),
         (late, _) => words.push(format!(
-            "An item is late {} after its last successful backup.",
+            "An item is late {} after its last successful backup; with a schedule, the next backup must also be overdue by that time or one hour, whichever is shorter.",
             span_in_words(late)
         )),
     }
@@ -398,7 +398,7 @@ mod tests {
             [
                 "Each item is backed up every day at 02:00 Europe/Berlin, each item up to 1 hour later.",
                 "It keeps of each item the last 3 points, and the newest of each of the last 7 days, 4 weeks and 12 months with a point.",
-                "An item is late 26 hours after its last successful backup.",
+                "An item is late 26 hours after its last successful backup; with a schedule, the next backup must also be overdue by that time or one hour, whichever is shorter.",
             ]
         );
         let empty = PolicySpec {
