@@ -78,13 +78,16 @@ fn the_log_of_an_attempt_that_failed_names_the_cause_and_outlives_the_node() {
     let attempts = before["attempts"].as_array().unwrap();
     let first = &attempts[0];
     assert!(
-        first["failure"].as_str().unwrap().contains("the folder does not exist"),
+        first["failure"]
+            .as_str()
+            .unwrap()
+            .contains("the directory does not exist"),
         "{first}"
     );
     let texts = texts(first);
     let cause = texts.iter().find(|text| text.starts_with("attempt failed"));
     assert!(
-        cause.is_some_and(|text| text.contains("the folder does not exist")),
+        cause.is_some_and(|text| text.contains("the directory does not exist")),
         "{texts:?}"
     );
     assert!(first["summary"].to_string().contains("ended: "), "{first}");

@@ -106,11 +106,11 @@ fn a_store_in_memory_replaces_none() {
     let site = Site::new();
     let point = back_up(&site, 1);
     let replace = ["vault", "store", "replace", "main", "0", "memory://x", "--yes"];
-    site.says(&replace, 2, &["must be a folder or a bucket"]);
+    site.says(&replace, 2, &["must be a directory or a bucket"]);
     site.says(
         &["vault", "create", "other", "--store", "memory://x"],
         2,
-        &["must be a folder or a bucket"],
+        &["must be a directory or a bucket"],
     );
     assert_restores(&site, &point, &[]);
 }

@@ -95,7 +95,7 @@ fn a_failure_is_told_once() {
     told(&ran, 1, &["error: could not restore web", "hint: use --overwrite"]);
     assert_eq!(ran.stderr.matches("exists").count(), 1, "{ran}");
     let nowhere = site.run(&["restore", "web", "--to", &site.text("none/web.img")]);
-    told(&nowhere, 4, &["none does not exist", "hint: make the folder"]);
+    told(&nowhere, 4, &["none does not exist", "hint: make the directory"]);
     // Who wants to know more hears how the job went, too.
     let ran = site.run(&["-v", "restore", "web", "--to", &image]);
     assert!(ran.stderr.contains("attempt failed"), "{ran}");

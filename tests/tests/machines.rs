@@ -568,10 +568,7 @@ async fn a_machine_is_made_anew_with_the_disks_of_its_point() {
     let other = story.cluster.path("other");
     let job = restore("web", &other).await;
     let failed = story.cluster.failing(job.id).await;
-    assert!(
-        failed.attempts[0].failure.contains("already has machine web"),
-        "{failed:?}"
-    );
+    assert!(failed.attempts[0].failure.contains("already has VM web"), "{failed:?}");
     assert!(!other.exists());
     story.end().await;
 }

@@ -220,7 +220,7 @@ impl FromStr for MachineId {
         let digits = text.trim().to_ascii_lowercase().replace('-', "");
         unhex(&digits)
             .map(Self)
-            .ok_or_else(|| ParseIdError::new("a machine's UUID", text))
+            .ok_or_else(|| ParseIdError::new("a VM's UUID", text))
     }
 }
 

@@ -42,13 +42,13 @@ pub fn hint(error: &CliError, vault: &str) -> Option<String> {
             .map(String::from)
             .or_else(|| of_machine(error.kind())),
         CliError::Worker(WorkerError::Changed { .. }) => Some(String::from(
-            "stop the machine, back up a snapshot of the disk, or use --allow-live, which marks the point as live",
+            "stop the VM, back up a snapshot of the disk, or use --allow-live, which marks the point as live",
         )),
         CliError::Worker(WorkerError::Storage(error)) | CliError::Storage(error) => of_storage(error, vault),
         CliError::Worker(WorkerError::Control(error)) | CliError::Control(error) => of_control(error, vault),
         CliError::Process(_, Some(hint), ..) => Some((*hint).to_owned()),
         CliError::Removed => Some(String::from(
-            "to join again, run `tresor coordinator start --join … --token-file … --address …` with an empty folder",
+            "to join again, run `tresor coordinator start --join … --token-file … --address …` with an empty directory",
         )),
         error => of_kind(error.failure(), vault),
     }
@@ -138,7 +138,7 @@ fn of_kind(failure: Failure, vault: &str) -> Option<String> {
                 "if the other home or cluster no longer exists, run `tresor vault take-over {vault}`"
             )),
             Kind::Full => Some(format!(
-                "`tresor vault sweep {vault} --now` deletes what nobody needs; then try again, and the backup reuses what was stored"
+                "`tresor vault sweep {vault} --now` runs garbage collection; then try again, and the backup reuses what was stored"
             )),
             Kind::Denied => Some(String::from(
                 "check keys and credentials; `tresor config show` lists them",

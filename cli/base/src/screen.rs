@@ -133,7 +133,7 @@ impl Screen {
                 Phase::Names => "listing",
                 Phase::Objects => "objects",
                 Phase::Recipes => "recipes",
-                Phase::Harm => "harmed points",
+                Phase::Harm => "damaged points",
             };
             bar.set_message(if now.findings > 0 {
                 format!("{phase}, {} findings,", now.findings)

@@ -136,7 +136,7 @@ fn url(typed: &str, is_always_secret: bool) -> Result<Zeroizing<String>, CliErro
         Some(path) => secret(Path::new(path)),
         None if typed == "-" => secret(Path::new("-")),
         None if is_always_secret => Err(CliError::usage_hint(
-            "this URL is a secret, and every user of this machine can read arguments",
+            "this URL is a secret, and every user of this host can read arguments",
             "write it into a file and use --slack @FILE, or --slack - for standard input",
         )),
         None => Ok(Zeroizing::new(typed.to_owned())),

@@ -115,7 +115,7 @@ async fn here(app: &App, node: Option<&Cluster>, args: &ServeArgs) -> Result<Ans
     if args.listen.as_deref() == Some(TLS) {
         return Err(CliError::usage_hint(
             "a home serves at a Unix socket",
-            "to read a disk from another machine, forward the socket with `ssh -L`",
+            "to read a disk from another host, forward the socket with `ssh -L`",
         ));
     }
     let doing = || format!("could not serve {}", human::plain(&args.point));

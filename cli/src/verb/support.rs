@@ -117,7 +117,7 @@ pub(crate) async fn run(app: &App, args: SupportBundleArgs) -> Result<Answer, Cl
     let head = format!(
         "Support bundle of tresor {}, made {} with the last {} of logs and failed jobs.\n\
          It contains no keys, passphrases, tokens or credentials of stores. The program did not read them for it, and removed this\n\
-         machine's secrets from every text. Names of items, hosts and stores {}.",
+         host's secrets from every text. Names of items, hosts and stores {}.",
         env!("CARGO_PKG_VERSION"),
         human::time(app.now),
         human::age(args.since),

@@ -35,11 +35,11 @@ pub(crate) const HELPERS_MAX: usize = 7;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
     /// It was not heard of lately, or never registered.
-    #[error("is silent")]
+    #[error("is offline")]
     Silent,
     #[error("drains")]
     Drained,
-    #[error("has no free permit")]
+    #[error("is at its limit of concurrent jobs")]
     Busy,
     /// It answers for slots of the index only.
     #[error("runs no jobs")]
@@ -51,7 +51,7 @@ pub enum Unfit {
     Store(String),
     #[error("does not run on {0}, where the disks are")]
     Host(String),
-    #[error("does not have the machine now")]
+    #[error("does not have the VM now")]
     Machine,
     /// It lacks a label: `key=value`.
     #[error("has no label {0}")]

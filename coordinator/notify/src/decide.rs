@@ -379,12 +379,12 @@ fn look_at_vault(
         count: harmed,
         why: match verified {
             Some(verified) => format!(
-                "a verify found {} problems; {harmed} points are harmed",
+                "a verify found {} problems; {harmed} points are damaged",
                 verified.findings
             ),
-            None => format!("{harmed} points are harmed"),
+            None => format!("{harmed} points are damaged"),
         },
-        hint: String::from("back up the items of harmed points again, and check the store"),
+        hint: String::from("back up the items of damaged points again, and check the store"),
         ..vault_note(vault)
     };
     if harmed > 0 || verified.is_some() {

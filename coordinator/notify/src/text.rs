@@ -109,7 +109,7 @@ pub(crate) fn title(message: &Message) -> String {
             let [protected, failing, late] = ["protected", "failing", "late"].map(|word| number(message, word));
             let harmed = match number(message, "points harmed") {
                 0 => String::new(),
-                harmed => format!(", {harmed} points harmed"),
+                harmed => format!(", {harmed} points damaged"),
             };
             let verdict = [DAMAGED, NOT_SAFE].into_iter().find(|word| number(message, word) > 0);
             let verdict = verdict.map(|word| format!("{word}; ")).unwrap_or_default();

@@ -39,11 +39,11 @@ pub enum AuthorityError {
     Key(#[from] KeyError),
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    #[error("the stored authority is damaged: {0}")]
+    #[error("the stored CA is damaged: {0}")]
     Damaged(&'static str),
     #[error(transparent)]
     Wrapped(#[from] WrapError),
-    #[error("the stored authority has version {0}, this program reads up to {VERSION}")]
+    #[error("the stored CA has version {0}, this program reads up to {VERSION}")]
     Version(u8),
     /// The CSR is malformed, or not signed by its own key.
     #[error("not a certificate request that shows its key")]
@@ -55,7 +55,7 @@ pub enum AuthorityError {
     #[error("{0} does not belong to this cluster")]
     OtherCluster(PeerName),
     /// The validity period is invalid, or the CA has expired.
-    #[error("no certificate can be good from {} to {}: the authority's is until {until}", validity.not_before, validity.not_after)]
+    #[error("no certificate can be good from {} to {}: the CA's certificate is valid until {until}", validity.not_before, validity.not_after)]
     Time {
         validity: Validity,
         /// When the CA expires, in Unix seconds.

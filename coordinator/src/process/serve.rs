@@ -297,7 +297,7 @@ fn renewed(
         cluster.map(|cluster| cluster.ca_key.clone())
     });
     let wrapped = wrapped.ok_or(
-        "this coordinator was removed, or has never heard from its cluster; let it join again with an empty folder",
+        "this coordinator was removed, or has never reached its cluster; let it join again with an empty directory",
     )?;
     let issued = Authority::open(&wrapped, key)?.identity(name, now)?;
     issued.save(&folder.identity_path())?;

@@ -120,8 +120,8 @@ pub fn policy(state: &State, id: PolicyId, policy: &Policy) -> v1::Policy {
 /// In plain words what it means that the machines of a policy belong together.
 fn together_words(together: Together) -> &'static str {
     match together {
-        Together::Freeze => "Its machines are backed up as they were at one moment, with frozen file systems.",
-        Together::Suspend => "Its machines are backed up as they were at one moment, and stand still for it.",
+        Together::Freeze => "Its VMs are backed up as they were at one moment, with frozen file systems.",
+        Together::Suspend => "Its VMs are backed up as they were at one moment, and are paused for it.",
     }
 }
 

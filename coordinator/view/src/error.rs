@@ -88,7 +88,7 @@ pub fn list_hint(what: &str) -> &'static str {
         "point" => "`tresor point list` shows the points",
         "job" => "`tresor job list` shows the jobs",
         "worker" => "`tresor worker list` shows the workers",
-        "machine" => "`tresor item discover` shows the machines that workers see",
+        "machine" => "`tresor item discover` shows the VMs that workers see",
         "rule" => "`tresor item rule list` shows the rules",
         "coordinator" => "`tresor coordinator list` shows the coordinators",
         _ => "",

@@ -179,7 +179,7 @@ pub fn store_url(field: &str, text: &str) -> Result<String, RequestError> {
         .split_once("://")
         .filter(|(scheme, _)| SCHEMES.contains(scheme))
         .ok_or_else(|| {
-            wrong("must be file:///FOLDER, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX")
+            wrong("must be file:///DIRECTORY, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX")
         })?;
     if rest.contains(['?', '#']) {
         return Err(wrong(
@@ -197,9 +197,9 @@ pub fn store_url(field: &str, text: &str) -> Result<String, RequestError> {
     }
     let path = path.trim_end_matches('/');
     match (scheme, host, path) {
-        ("file", "", "") => Err(wrong("must name a folder: file:///FOLDER")),
+        ("file", "", "") => Err(wrong("must name a directory: file:///DIRECTORY")),
         ("file", "", path) => Ok(format!("file://{path}")),
-        ("file", ..) => Err(wrong("must name a folder from the root: file:///FOLDER")),
+        ("file", ..) => Err(wrong("must name a directory from the root: file:///DIRECTORY")),
         (_, "", _) => Err(wrong("must name a bucket")),
         (scheme, host, path) => Ok(format!("{scheme}://{host}{path}")),
     }

@@ -83,7 +83,7 @@ fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Resul
         return Ok(MachineAt::Libvirt(machine));
     }
     if message.name.is_empty() {
-        return Err(RequestError::invalid("spec.machine", "must name a machine"));
+        return Err(RequestError::invalid("spec.machine", "must name a VM"));
     }
     let named = presence.machines().all().filter(|(_, worker, seen)| {
         let worker = state.workers().get(worker);
@@ -97,7 +97,7 @@ fn found(state: &State, presence: &Presence, message: &v1::MachineSpec) -> Resul
         several => {
             let found = several.iter().map(|(machine, worker)| {
                 let worker = convert::worker_name(state, *worker);
-                format!("machine {machine} on {worker}")
+                format!("VM {machine} on {worker}")
             });
             Err(RequestError::Ambiguous {
                 what: "machine",

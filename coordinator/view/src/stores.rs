@@ -34,7 +34,9 @@ pub(crate) fn fault_of(state: &State, vault: VaultId, number: u16) -> Option<(Fa
     let store = state.stores().get(&vault).and_then(|row| row.stores.get(&number));
     let copied = store.and_then(|store| {
         let failing = store.failing.as_ref();
-        let why = failing.map_or("copy jobs do not reach it", |failing| &failing.newest.failure.message);
+        let why = failing.map_or("replication does not reach it", |failing| {
+            &failing.newest.failure.message
+        });
         let since = failing.map(|failing| failing.since).or(store.away)?;
         // A store that never had a copy endangers none.
         let is_away = store.heard.is_some() && (store.away.is_some() || is_unanswered(state, store));

@@ -48,7 +48,7 @@ pub fn dangers(state: &State, id: VaultId) -> Vec<Danger<'_>> {
                     "The other site holds the vault now. Take this store out only if both sites are to go on apart",
                 ),
                 Fault::Lost => ("no longer has the vault", "Mount its disk, or replace the store"),
-                Fault::Away => ("does not answer", "Mend it, or replace the store"),
+                Fault::Away => ("does not answer", "Repair it, or replace the store"),
             };
             (Some(since), format!("{what}: {}", shown(why)), cure.to_owned())
         } else if let Some(suspicion) = known?.suspicions.first() {

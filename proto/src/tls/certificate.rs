@@ -104,7 +104,7 @@ pub enum CertificateError {
     #[error("not a certificate: {0}")]
     Encoding(&'static str),
     /// The certificate is not a root CA certificate.
-    #[error("the certificate is not one of an authority: {0}")]
+    #[error("the certificate is not a CA certificate: {0}")]
     NoAuthority(&'static str),
     /// The certificate is not a node certificate.
     #[error("the certificate is not one of a node: {0}")]
@@ -205,7 +205,7 @@ impl PeerCertificate {
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let certificate = parse(der)?;
         if is_authority(&certificate)? {
-            return Err(CertificateError::NoNode("it is an authority's"));
+            return Err(CertificateError::NoNode("it is a CA certificate"));
         }
         let usage = certificate
             .extended_key_usage()
@@ -329,7 +329,7 @@ mod tests {
         );
         assert_eq!(
             PeerCertificate::from_der(authority.ca().der()),
-            Err(CertificateError::NoNode("it is an authority's"))
+            Err(CertificateError::NoNode("it is a CA certificate"))
         );
     }
 

@@ -42,7 +42,7 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// Only some of the three files exist.
-    #[error("{path} is missing, although the other files of this machine's identity exist")]
+    #[error("{path} is missing, although the other files of this host's identity exist")]
     Incomplete {
         /// The missing file.
         path: PathBuf,
@@ -76,7 +76,7 @@ pub enum IdentityError {
         name: PeerName,
     },
     /// The certificate does not chain to this CA.
-    #[error("the certificate of {name} does not come from the authority with fingerprint {ca}")]
+    #[error("the certificate of {name} does not come from the CA with fingerprint {ca}")]
     OtherAuthority {
         /// The node that the certificate names.
         name: PeerName,
@@ -171,7 +171,7 @@ impl Identity {
     /// Saves the identity to a directory, replacing any other. A crash leaves either the old identity or the new one.
     pub fn save(&self, folder: &Path) -> Result<(), IdentityError> {
         let file = |what| move |(path, source)| IdentityError::File { what, path, source };
-        durable::make_folder(folder).map_err(|source| file("make the folder")((folder.to_owned(), source)))?;
+        durable::make_folder(folder).map_err(|source| file("make the directory")((folder.to_owned(), source)))?;
         self.with_steps(|steps| {
             steps
                 .iter()

@@ -68,7 +68,7 @@ pub fn listen(path: &Path) -> Result<LocalIncoming, LocalError> {
         return Err(LocalError::TooLong(path.to_owned()));
     }
     let folder = durable::folder_of(path);
-    durable::make_folder(folder).map_err(file("make the folder", folder))?;
+    durable::make_folder(folder).map_err(file("make the directory", folder))?;
     remove_stale(path)?;
     let found = std::fs::metadata(folder).map_err(file("look at", folder))?;
     let mode = found.permissions().mode() & 0o777;

@@ -35,14 +35,14 @@ pub enum Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Untrusted => "the other side has no certificate of this cluster's authority",
-            Self::Expired => "the other side's certificate has expired, or this machine's clock is ahead",
-            Self::NotYetValid => "the other side's certificate is not valid yet, or this machine's clock is behind",
+            Self::Untrusted => "the other side has no certificate of this cluster's CA",
+            Self::Expired => "the other side's certificate has expired, or this host's clock is ahead",
+            Self::NotYetValid => "the other side's certificate is not valid yet, or this host's clock is behind",
             Self::PeerRemoved => "the other side was removed from the cluster",
             Self::Peer(error) => return error.fmt(f),
-            Self::Removed => "this machine was removed from the cluster",
+            Self::Removed => "this host was removed from the cluster",
             Self::CertificateRefused(_) => {
-                "the other side refuses this machine's certificate, which has expired or belongs to another cluster"
+                "the other side refuses this host's certificate, which has expired or belongs to another cluster"
             }
             Self::Protocol => "the other side does not support TLS 1.3 as this cluster uses it",
         })

@@ -20,7 +20,7 @@ use super::provider;
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum VerifyError {
     /// The pinned CA did not issue the certificate, or the certificate is not valid now.
-    #[error("check the certificate against the cluster's authority")]
+    #[error("check the certificate against the cluster's CA")]
     Chain(#[source] rustls::Error),
     /// The certificate is not a node certificate.
     #[error(transparent)]
@@ -53,7 +53,7 @@ pub enum VerifyError {
     #[error("the certificate of {} is revoked", .0.short())]
     Revoked(PeerName),
     /// No certificate in the chain has the pinned fingerprint.
-    #[error("the other side has no certificate from the authority with fingerprint {expected}")]
+    #[error("the other side has no certificate from the CA with fingerprint {expected}")]
     Fingerprint {
         /// The pinned CA fingerprint.
         expected: Fingerprint,

@@ -94,7 +94,7 @@ pub enum BackendError {
     #[error("the store refused to {0} {1}")]
     Refused(&'static str, String, #[source] Cause),
     /// The store's directory does not exist. Its disk may be mounted later, or on another host.
-    #[error("store {0}: the folder does not exist; check that its disk is mounted")]
+    #[error("store {0}: the directory does not exist; check that its disk is mounted")]
     NoFolder(String),
     /// The store's URL or configuration is invalid: the URL, and the reason.
     #[error("store {0}: {1}")]

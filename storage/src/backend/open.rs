@@ -249,7 +249,7 @@ impl Place {
         let url = Url::parse(text).map_err(|error| {
             wrong(
                 "URL",
-                &format!("this is not a URL ({error}); write a folder as file:///FOLDER"),
+                &format!("this is not a URL ({error}); write a directory as file:///DIRECTORY"),
             )
         })?;
         let shown = format!(
@@ -275,7 +275,7 @@ impl Place {
             "file" => {
                 let path = url
                     .to_file_path()
-                    .map_err(|()| wrong("write a folder with its full path, as file:///FOLDER"))?;
+                    .map_err(|()| wrong("write a directory with its full path, as file:///DIRECTORY"))?;
                 Ok(Self::File(path))
             }
             "memory" if !host.is_empty() && matches!(url.path(), "" | "/") => Ok(Self::Memory(host)),

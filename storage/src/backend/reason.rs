@@ -53,7 +53,7 @@ impl Reason {
     /// Returns the remedy to show to the user.
     pub fn hint(self) -> &'static str {
         match self {
-            Self::Quota => "raise the quota of the bucket, or free space with `tresor vault sweep --now`",
+            Self::Quota => "raise the quota of the bucket, or run garbage collection with `tresor vault sweep --now`",
             Self::ReadOnly => "the store is read-only; make it writable, for instance by mounting it read-write",
             Self::Clock => "set the clock of this host or of the store; they differ by more than the store accepts",
             Self::Archived => {

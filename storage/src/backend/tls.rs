@@ -209,14 +209,14 @@ pub(super) fn describe(error: &rustls::Error, host: &str) -> Option<String> {
     );
     match why {
         CertificateError::UnknownIssuer => Some(String::from(
-            "this machine does not trust its certificate; name the authority that made it in the store's ca_certificates_file",
+            "this host does not trust its certificate; name the CA that made it in the store's ca_certificates_file",
         )),
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => Some(format!(
             "{error}; this command makes a certificate for the host: {made}"
         )),
         // This error comes from webpki, and only its text identifies it here.
         CertificateError::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => Some(format!(
-            "its certificate belongs to an authority; it works only if it contains the host's name, and the store's ca_certificates_file names it. This command makes such a certificate: {made}"
+            "its certificate belongs to a CA; it works only if it contains the host's name, and the store's ca_certificates_file names it. This command makes such a certificate: {made}"
         )),
         _ => None,
     }

@@ -39,7 +39,7 @@ impl Sources<'_> {
             Err(BackendError::NotFound(..)) => None,
             // An oversized object is not a usable copy.
             Err(BackendError::TooLarge(..)) => None,
-            Err(error) => return Err(error).doing(|| format!("mend {}", wanted.name)),
+            Err(error) => return Err(error).doing(|| format!("repair {}", wanted.name)),
         };
         if let (Some(_), Some(bytes)) = (wanted.pack(), &there)
             && wanted.check(bytes).await.is_ok()
@@ -63,7 +63,7 @@ impl Sources<'_> {
             return Ok(Copy::There);
         }
         let put = to.overwrite(&wanted.name, std::slice::from_ref(&whole)).await;
-        put.doing(|| format!("mend {}", wanted.name))?;
+        put.doing(|| format!("repair {}", wanted.name))?;
         tracing::info!(object = wanted.name, "replaced damaged data");
         wanted.read_back(to, &whole).await
     }

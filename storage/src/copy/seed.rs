@@ -112,7 +112,7 @@ pub async fn seed(from: &Arc<dyn Backend>, to: &dyn Backend, progress: &Progress
             return Ok(seeded);
         }
     }
-    let why = "objects go there all the time; copy it when no cycle runs";
+    let why = "objects go there all the time; copy it when garbage collection is not running";
     Err(BackendError::unavailable("copy", "the vault", why).into())
 }
 

@@ -62,7 +62,7 @@ impl KeyFile {
         File::open(path)
             .and_then(|f| f.sync_all())
             .map_err(|e| io_error("sync", path, e))?;
-        durable::sync_folder_of(path).map_err(|e| io_error("sync the folder of", path, e))?;
+        durable::sync_folder_of(path).map_err(|e| io_error("sync the directory of", path, e))?;
         Ok(read)
     }
 
@@ -70,7 +70,7 @@ impl KeyFile {
     /// This is the last step of replacing a slot's secret, after the new revision was stored and checked.
     pub fn replace(new: &Path, path: &Path) -> Result<(), KeyError> {
         std::fs::rename(new, path).map_err(|e| io_error("replace", path, e))?;
-        durable::sync_folder_of(path).map_err(|e| io_error("sync the folder of", path, e))
+        durable::sync_folder_of(path).map_err(|e| io_error("sync the directory of", path, e))
     }
 
     fn read(file: &File, path: &Path, vault: Option<VaultId>) -> Result<Self, KeyError> {
@@ -99,7 +99,7 @@ impl KeyFile {
 /// Durably writes a secret text file with mode 0600, and creates a missing directory with mode 0700. An error leaves no partial file.
 /// Never overwrites a file, but fails with [`KeyError::Exists`].
 pub fn create_secret(path: &Path, text: &str) -> Result<(), KeyError> {
-    durable::make_folder(durable::folder_of(path)).map_err(|e| io_error("create the folder of", path, e))?;
+    durable::make_folder(durable::folder_of(path)).map_err(|e| io_error("create the directory of", path, e))?;
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)

@@ -29,7 +29,7 @@ use crate::seal::{FrameKind, ObjectKind};
 use crate::vault::{Vault, names};
 
 const VERSION: u32 = 1;
-const WHAT: &str = "paper of a cycle";
+const WHAT: &str = "garbage collection phase result";
 /// Target size of one step result, bytes.
 pub const PAPER_TARGET: usize = 8 << 20;
 /// Maximum packs in one [`Paper::Kept`].
@@ -259,7 +259,11 @@ impl Paper {
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let mut rest = bytes;
         let rest = &mut rest;
-        FormatError::check_version("version of a paper of a cycle", take_u32(rest, WHAT)?, VERSION)?;
+        FormatError::check_version(
+            "version of a garbage collection phase result",
+            take_u32(rest, WHAT)?,
+            VERSION,
+        )?;
         let paper = match take(rest, 1, WHAT)?[0] {
             1 => Self::Packs(PackList::decode(std::mem::take(rest))?),
             2 => Self::Needs {
@@ -287,7 +291,7 @@ impl Paper {
                 let length = take_u32(rest, WHAT)?;
                 Moved::decode(pack, take(rest, length.into(), WHAT)?)
             })?),
-            other => return Err(FormatError::unsupported("kind of paper", other)),
+            other => return Err(FormatError::unsupported("kind of phase result", other)),
         };
         if let Self::Needs { packs, .. } = &paper {
             check_order(&packs.iter().map(|needs| needs.pack).collect::<Vec<_>>())?;
@@ -333,7 +337,7 @@ fn check_order<T: Ord>(ascending: &[T]) -> Result<(), FormatError> {
 fn decode_kept(rest: &mut &[u8]) -> Result<BTreeSet<PackId>, FormatError> {
     let runs = Runs::decode(rest, WHAT)?;
     // A run of a few bytes can claim billions of packs.
-    FormatError::check_bound("packs of a paper", runs.packs(), KEPT_MAX)?;
+    FormatError::check_bound("packs of a phase result", runs.packs(), KEPT_MAX)?;
     Ok(runs.each().collect())
 }
 
@@ -455,7 +459,11 @@ async fn read_paper(vault: &Vault, of: ListId, piece: u32) -> Result<Paper> {
 async fn read_head(vault: &Vault, of: ListId) -> Result<u32> {
     let head = read_piece(vault, of, 0).await?;
     let decode = |mut rest: &[u8]| {
-        FormatError::check_version("version of a paper of a cycle", take_u32(&mut rest, WHAT)?, VERSION)?;
+        FormatError::check_version(
+            "version of a garbage collection phase result",
+            take_u32(&mut rest, WHAT)?,
+            VERSION,
+        )?;
         if take(&mut rest, 1, WHAT)? != [0] {
             return Err(FormatError::Malformed(WHAT, "the first piece is no head"));
         }

@@ -61,7 +61,7 @@ pub enum VaultError {
     #[error("object {0} exists with different content")]
     Collision(String),
     /// A local directory for temporary files failed: its path, the error kind, and the cause.
-    #[error("the folder {0} does not keep temporary files")]
+    #[error("the directory {0} does not keep temporary files")]
     Temporary(String, Kind, #[source] std::io::Error),
     /// A pack was still uploading when its backup ended.
     #[error("the backup ended before it had stored its last packs")]

@@ -446,7 +446,7 @@ async fn finish(
     let mut notes = scan.notes;
     if scan.packs_let_go > 0 {
         notes.push(format!(
-            "{} packs were deleted meanwhile, to free space",
+            "{} packs were deleted meanwhile by garbage collection",
             scan.packs_let_go
         ));
     }

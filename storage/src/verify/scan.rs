@@ -158,7 +158,7 @@ impl<'a> Scan<'a> {
                     None => false,
                 };
                 match was_let_go {
-                    true => self.notes.push(format!("{name} was deleted, to free space")),
+                    true => self.notes.push(format!("{name} was deleted by garbage collection")),
                     false => self.missing(spot, what),
                 }
             }

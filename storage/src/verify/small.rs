@@ -45,7 +45,7 @@ pub(crate) fn check(vault: VaultId, name: &str, bytes: &[u8]) -> Result<(), Form
     } else if let Some((_, piece)) = names::parse_paper(name) {
         check_one_part(vault, ObjectKind::Paper, FrameKind::Paper, None, bytes)?;
         let header = ObjectHeader::parse(bytes)?;
-        FormatError::check_same("number of the paper", &piece, &header.seq)
+        FormatError::check_same("number of the phase result", &piece, &header.seq)
     } else {
         check_clear(vault, name, bytes)
     }

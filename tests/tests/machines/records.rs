@@ -102,7 +102,7 @@ async fn long_a_broken_record_is_removed() {
     host.start("web").await;
     assert_eq!(host.bitmaps("web").await.len(), 1);
     let made = story.back_up("web").await;
-    assert_eq!(read(&made), ["the record of changes is missing or broken"]);
+    assert_eq!(read(&made), ["the dirty bitmap is missing or broken"]);
     story.until_one_mark("web").await;
     story.end().await;
 }
@@ -153,17 +153,17 @@ async fn a_record_of_changes_that_was_wrong_is_found_and_trusted_no_more() {
     assert!(back[..PAGE] == page[..], "nobody can know it yet");
 
     let found = story.back_up("web").await;
-    assert_eq!(read(&found), ["it is time to check the record of changes"]);
+    assert_eq!(read(&found), ["it is time to check the dirty bitmap"]);
     story.assert_has(&found, &host.moment("web").await, "checked").await;
     assert_ne!(story.item("web").await.distrusted_since, "");
     let distrusted = story.back_up("web").await;
-    assert_eq!(read(&distrusted), ["the record of changes was wrong before"]);
+    assert_eq!(read(&distrusted), ["the dirty bitmap was wrong before"]);
 
     // A person who protects the machine again trusts the record again, after another check.
     let item = story.protect_as("web", every_second).await;
     assert_eq!(item.distrusted_since, "");
     let checked = story.back_up("web").await;
-    assert_eq!(read(&checked), ["it is time to check the record of changes"]);
+    assert_eq!(read(&checked), ["it is time to check the dirty bitmap"]);
     assert_eq!(read(&story.back_up("web").await), ["changes"]);
     assert_eq!(story.item("web").await.distrusted_since, "");
     story.end().await;

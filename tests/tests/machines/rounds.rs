@@ -23,7 +23,7 @@ const ADDED_MAX: usize = 2;
 
 /// How a disk is read.
 const CHANGES: &str = "changes";
-const LOST: &str = "the record of changes is missing or broken";
+const LOST: &str = "the dirty bitmap is missing or broken";
 const NEW: &str = "the last point does not have this disk";
 
 /// What happens in a round.

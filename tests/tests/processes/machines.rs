@@ -110,7 +110,7 @@ fn long_a_real_guest_is_backed_up_while_it_runs_and_starts_again_from_its_point(
     assert_eq!(host.virsh(&["checkpoint-list", "web", "--name"]).trim(), "");
     host.until_it_answers("web");
     let (last, read) = host.back_up(ITEM);
-    assert_eq!(read, ["the record of changes is missing or broken"; 2]);
+    assert_eq!(read, ["the dirty bitmap is missing or broken"; 2]);
 
     let folder = format!("{IMAGES}/web-2");
     host.json(

@@ -116,7 +116,7 @@ impl Processes {
     /// Finds what earlier workers started. `folder` is the worker's.
     pub fn open(folder: &Path) -> Result<Self, ControlError> {
         let folder = folder.join("apart");
-        let trouble = |error| files::trouble("could not read the folder", &folder, error);
+        let trouble = |error| files::trouble("could not read the directory", &folder, error);
         let mut known = BTreeSet::new();
         match std::fs::read_dir(&folder) {
             Ok(entries) => {
@@ -176,7 +176,7 @@ impl Processes {
         match std::fs::remove_dir_all(&room) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 // The next worker tries it again.
-                tracing::warn!(folder = %room.display(), %error, "could not remove the folder of a process that has ended");
+                tracing::warn!(folder = %room.display(), %error, "could not remove the directory of a process that has ended");
             }
             _ => {
                 lock(&self.known).remove(process);

@@ -290,7 +290,7 @@ fn first_slot(work: &v1::ClaimWork) -> Result<FirstSlot, String> {
 
 fn backup_work(work: v1::BackupWork) -> Result<BackupWork, String> {
     if work.together.len() > MACHINES_MAX || work.together.iter().any(|other| !other.together.is_empty()) {
-        return Err(String::from("its group of machines makes no sense"));
+        return Err(String::from("its group of VMs makes no sense"));
     }
     if work.disks.len() > DISKS_MAX {
         return Err(format!(

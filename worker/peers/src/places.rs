@@ -116,9 +116,9 @@ impl Places {
             let place = &mut places[at];
             tracing::warn!(
                 store = place.store.url,
-                "going on without a store whose folder does not answer"
+                "going on without a store whose directory does not answer"
             );
-            place.opened = Err(String::from("its folder does not answer"));
+            place.opened = Err(String::from("its directory does not answer"));
         }
         if let Some(error) = failed
             && places.iter().all(|place| place.opened.is_err())

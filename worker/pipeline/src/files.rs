@@ -34,7 +34,7 @@ pub fn free(folder: &Path) -> io::Result<u64> {
 
 /// Durably creates a directory that only its owner may enter, and any missing parents.
 pub fn make_folder(path: &Path) -> Result<(), ControlError> {
-    durable::make_folder(path).map_err(|e| trouble("could not make the folder", path, e))
+    durable::make_folder(path).map_err(|e| trouble("could not make the directory", path, e))
 }
 
 /// Durably replaces a file. The caller must hold a lock that excludes other writers of this path.

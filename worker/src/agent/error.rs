@@ -10,7 +10,7 @@ use crate::control::ControlError;
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// Its folder cannot be used, or another process of this machine has it.
-    #[error("could not use folder {} for the worker", path.display())]
+    #[error("could not use directory {} for the worker", path.display())]
     Folder {
         /// The folder.
         path: PathBuf,

@@ -215,7 +215,7 @@ impl MachineControl {
             let differing = match diff(&checked.parent, &now).await {
                 Ok(differing) => differing,
                 Err(error) => {
-                    tracing::warn!(disk = disk.name, %error, "could not check the record of changes of a disk");
+                    tracing::warn!(disk = disk.name, %error, "could not check the dirty bitmap of a disk");
                     continue;
                 }
             };
@@ -232,7 +232,7 @@ impl MachineControl {
                     disk = disk.name,
                     ranges = lies.len(),
                     first = first.offset,
-                    "the record of changes of a disk was wrong; backups read all disks of this machine from now on"
+                    "the dirty bitmap of a disk was wrong; backups read all disks of this VM from now on"
                 );
             }
         }

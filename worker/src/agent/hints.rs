@@ -56,7 +56,7 @@ fn hint(error: &JobError, (vault, url): (&str, &str), item: Option<&str>) -> Str
             return hint.or_else(|| of_machine(source.kind())).unwrap_or_default();
         }
         JobError::Worker(WorkerError::Changed { .. }) => Some(for_item(
-            "stop the machine, back up a snapshot of the disk, or use --allow-live, which marks the points as live",
+            "stop the VM, back up a snapshot of the disk, or use --allow-live, which marks the points as live",
             Some("--allow-live"),
             item,
         )),
@@ -64,14 +64,14 @@ fn hint(error: &JobError, (vault, url): (&str, &str), item: Option<&str>) -> Str
             Some(hint.clone())
         }
         JobError::Worker(WorkerError::Control(ControlError::LostLog { .. })) => Some(String::from(
-            "in a home, remove its folder `node`: the next backup makes a new one, which finds all points. In a cluster, stop all coordinators, and run `tresor cluster recover FOLDER --address HOST:PORT --accept-loss` with the newest of their folders",
+            "in a home, remove its directory `node`: the next backup makes a new one, which finds all points. In a cluster, stop all coordinators, and run `tresor cluster recover FOLDER --address HOST:PORT --accept-loss` with the newest of their directories",
         )),
         JobError::Worker(WorkerError::Home(error)) => error.hint(),
         JobError::Worker(WorkerError::Storage(error) | WorkerError::Control(ControlError::Storage(error))) => {
             of_storage(error).map(String::from)
         }
         JobError::LastCopy { url, .. } => Some(format!(
-            "mend the other stores, or take the removal back: `tresor vault store fill {vault} {url}`"
+            "repair the other stores, or take the removal back: `tresor vault store fill {vault} {url}`"
         )),
         JobError::NotAsMade { url, .. } => Some(format!(
             "run `tresor vault remove {vault}`, which keeps the data. In a cluster, keep the key file first, because the cluster deletes its copy of the key. Then run `tresor vault take-over {vault} --store {url}`: it takes the vault over with all its points, and the present writer can no longer write"
@@ -251,7 +251,7 @@ mod tests {
             ("main", "s3://b"),
             None,
         );
-        assert!(failure.hint.starts_with("make the folder"), "{failure:?}");
+        assert!(failure.hint.starts_with("make the directory"), "{failure:?}");
     }
 
     #[test]

@@ -53,7 +53,7 @@ const RENEWED: Duration = Duration::from_secs(3600);
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// It is a node already.
-    #[error("this folder already belongs to {who} of cluster {cluster}")]
+    #[error("this directory already belongs to {who} of cluster {cluster}")]
     Joined {
         /// Who it is.
         who: String,
@@ -319,7 +319,7 @@ impl Membership {
         .await?;
         let current = self.identity.current();
         if answer.ca_certificate != current.ca().der().as_ref() {
-            return Err(JoinError::Answer(String::from("it comes with another authority")));
+            return Err(JoinError::Answer(String::from("it comes with another CA")));
         }
         let identity = Identity::new(&key, &answer.certificate, current.ca().clone())?;
         if identity.name() != current.name() {
@@ -371,7 +371,7 @@ fn identity_of(
 ) -> Result<Identity, JoinError> {
     let wrong = |why: &str| JoinError::Answer(why.to_owned());
     if answer.ca_certificate != ca.der().as_ref() {
-        return Err(wrong("it comes from another authority than the one in the token"));
+        return Err(wrong("it comes from a different CA than the one in the token"));
     }
     let identity = Identity::new(
         key,
@@ -385,7 +385,7 @@ fn identity_of(
         ));
     }
     if name.cluster != cluster || answer.cluster != cluster.as_slice() || name.id != answer.id {
-        return Err(wrong("its certificate belongs to another machine"));
+        return Err(wrong("its certificate belongs to another host"));
     }
     Ok(identity)
 }

@@ -74,7 +74,7 @@ impl Disks {
         };
         page.gauges(
             "tresor_worker_disk_free_bytes",
-            "Free space for the worker (its folder, with the index), and for each store that is a folder.",
+            "Free space for the worker (its directory, with the index), and for each store that is a directory.",
             ["place"],
             rows(|room| room.free),
         );

@@ -83,19 +83,19 @@ impl Machines {
     pub(super) fn show(&self, page: &Page) {
         page.gauges(
             "tresor_worker_machines",
-            "Machines on this worker's host, by state.",
+            "VMs on this worker's host, by state.",
             ["state"],
             self.seen.rows(),
         );
         page.counts(
             "tresor_worker_machine_disks_total",
-            "Disks of machines that backups have read: by their changes, or in full, with the reason.",
+            "Disks of VMs that backups have read: by their changes, or in full, with the reason.",
             ["read"],
             self.disks.rows(),
         );
         page.counts(
             "tresor_worker_machine_holds_total",
-            "Backups of running machines, by how the guest was held: held; early (it went on before the backup had begun); failed; stuck (it was not thawed in order); free (the item asks for no freeze).",
+            "Backups of running VMs, by how the guest was held: held; early (it went on before the backup had begun); failed; stuck (it was not thawed in order); free (the item asks for no freeze).",
             ["outcome"],
             self.holds.rows(),
         );
@@ -106,19 +106,19 @@ impl Machines {
         );
         page.counts(
             "tresor_worker_machine_jobs_ended_early_total",
-            "Backup jobs of running machines that ended before all data was read, by reason.",
+            "Backup jobs of running VMs that ended before all data was read, by reason.",
             ["why"],
             self.early.rows(),
         );
         page.counts(
             "tresor_worker_machines_paused_total",
-            "Machines that had paused during a backup because a write failed: resumed, or left as they were.",
+            "VMs that had paused during a backup because a write failed: resumed, or left as they were.",
             ["outcome"],
             self.paused.rows(),
         );
         page.count(
             "tresor_worker_change_records_wrong_total",
-            "Records of changes that called something unchanged that was not. Backups then read all disks of the machine.",
+            "Dirty bitmaps that missed a change. Backups then read all disks of the VM.",
             float(self.wrong_records.load(Relaxed)),
         );
     }

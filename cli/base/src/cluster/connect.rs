@@ -216,8 +216,7 @@ impl Cluster {
             path: name.to_owned(),
             why,
         };
-        let ca =
-            CaCertificate::from_pem(&met.ca).map_err(|error| damaged(format!("has no usable authority: {error}")))?;
+        let ca = CaCertificate::from_pem(&met.ca).map_err(|error| damaged(format!("has no usable CA: {error}")))?;
         let cluster = unhex(&met.cluster).ok_or_else(|| damaged(String::from("has no cluster id")))?;
         let addresses: Vec<String> = addresses.iter().map(Address::to_string).collect();
         let connector = Connector::new(addresses.clone(), Trust::any_coordinator(ca, cluster))

@@ -166,7 +166,7 @@ pub fn home(args: &GlobalArgs, env: &dyn Fn(&str) -> Option<OsString>) -> Result
     match data {
         Some(data) => Ok(Setting::new(data.join("tresor"), Origin::Default)),
         None => Err(CliError::usage_hint(
-            "cannot find the home folder, because HOME is not set",
+            "cannot find the home directory, because HOME is not set",
             "use --home DIR, or set TRESOR_HOME",
         )),
     }

@@ -259,13 +259,13 @@ mod tests {
         insta::assert_snapshot!(planned_text(&planned), @"would restore /etc/nginx of web, 2026-03-10T12:00:00Z: 3.0 MiB to /tmp/old/nginx, and replace what has the same names there");
         let refused = Planned {
             refused: Some(String::from("/tmp/old/nginx exists")),
-            hint: Some(String::from("use --overwrite, or another folder")),
+            hint: Some(String::from("use --overwrite, or another directory")),
             ..planned
         };
         insta::assert_snapshot!(planned_text(&refused), @"
         would restore /etc/nginx of web, 2026-03-10T12:00:00Z: 3.0 MiB to /tmp/old/nginx
         it would be refused: /tmp/old/nginx exists
-        hint: use --overwrite, or another folder
+        hint: use --overwrite, or another directory
         ");
     }
 }

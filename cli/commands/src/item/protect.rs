@@ -99,7 +99,7 @@ async fn ask(cluster: &Cluster, spec: ItemSpec, also: bool) -> Result<Item, CliE
 async fn is_there(cluster: &Cluster, asked: &ItemSpec, refusal: Box<Refusal>) -> ClusterError {
     if asked.machine.is_some() {
         // The refusal names the item that has this machine, or this name for another machine.
-        let hint = "give each machine an item of its own; --also protects one in another vault, too";
+        let hint = "give each VM an item of its own; --also protects one in another vault, too";
         return ClusterError::from(Box::new(Refusal {
             hint: hint.to_owned(),
             ..*refusal

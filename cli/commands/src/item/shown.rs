@@ -136,7 +136,7 @@ impl ItemShown {
         }
         let read_in_full = match (&self.distrusted_since, self.read_all_every) {
             (Some(since), _) => format!(
-                "always since {}, because the record of changes was wrong; protect the machine again to trust it",
+                "always since {}, because the dirty bitmap was wrong; protect the VM again to trust it",
                 human::in_zone(since, &self.zone)
             ),
             (None, Some(1)) => String::from("always"),

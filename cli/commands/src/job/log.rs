@@ -146,7 +146,7 @@ mod tests {
                     attempt: Some(first),
                     log: None,
                     why_none: String::from(
-                        "worker kvm-1 became silent, and did not report its log; it last reported at 2026-03-10T12:00:09Z: reading",
+                        "worker kvm-1 went offline, and did not report its log; it last reported at 2026-03-10T12:00:09Z: reading",
                     ),
                 },
                 v1::JobAttemptLog {
@@ -169,7 +169,7 @@ mod tests {
     fn every_attempt_is_marked_and_says_what_there_is_of_it() {
         insta::assert_snapshot!(LogShown::from(log()).text(), @"
         attempt 1 on kvm-1, begun 2026-03-10T13:00:01+01:00, failed 2026-03-10T13:00:31+01:00: the lease ran out
-          worker kvm-1 became silent, and did not report its log; it last reported at 2026-03-10T13:00:09+01:00: reading
+          worker kvm-1 went offline, and did not report its log; it last reported at 2026-03-10T13:00:09+01:00: reading
 
         attempt 2 on kvm-2, begun 2026-03-10T13:01:00+01:00, runs
           trace 4bf92f3577b34da6a3ce929d0e0e4736

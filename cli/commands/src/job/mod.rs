@@ -64,7 +64,7 @@ pub async fn run(app: &App, verb: JobVerb) -> Result<Answer, CliError> {
 /// What has become of a job that somebody cancels.
 fn cancelled(job: &JobShown) -> String {
     let end = match job.is_being_cancelled() || job.state == "running" {
-        true if job.runs_machine() => "is being cancelled; it goes on until the disks of its machine are complete",
+        true if job.runs_machine() => "is being cancelled; it goes on until the disks of its VM are complete",
         true => "is being cancelled",
         false => "is cancelled",
     };

@@ -31,7 +31,7 @@ pub async fn run(app: &App, args: &WorkerCleanArgs) -> Result<Answer, CliError> 
         let bare = Bare::new(socket);
         if matches!(bare.state(bare.machine()).await, Ok(State::Off)) {
             let nobody = format!("no QEMU runs at {}", socket.display());
-            return Err(CliError::usage_hint(nobody, "name the images of a machine that is off"));
+            return Err(CliError::usage_hint(nobody, "name the images of a VM that is off"));
         }
         cleanup.machine(&bare, Bitmaps::Auto, bare.machine(), Which::All).await;
     }
@@ -54,7 +54,7 @@ pub async fn hook(app: &App) -> Result<Answer, CliError> {
     let mut text = String::new();
     std::io::stdin()
         .read_to_string(&mut text)
-        .map_err(CliError::file("read", "the machine's definition"))?;
+        .map_err(CliError::file("read", "the VM's definition"))?;
     let domain = Domain::parse(&text).map_err(|error| WorkerError::from(LiveError::from(error)))?;
     let mut cleanup = Cleanup::default();
     cleanup.obstacles(&domain).await;
@@ -93,7 +93,7 @@ pub async fn after_unprotect(app: &App, item: &Item) {
         (None, Ok(_)) => {
             return app
                 .screen
-                .say("warning: the machine may keep a bitmap; `tresor worker clean --machine NAME` removes it");
+                .say("warning: the VM may keep a bitmap; `tresor worker clean --machine NAME` removes it");
         }
         (_, Err(_)) => (&bare, bare.machine()),
     };

@@ -69,15 +69,13 @@ pub async fn run(app: &App, args: ItemDiscoverArgs) -> Result<Answer, CliError> 
         }
         None => Ok(Listed::new()),
     };
-    let listed = listed.doing(|| String::from("could not list the machines"))?;
+    let listed = listed.doing(|| String::from("could not list the VMs"))?;
     let shown = Machines {
         machines: listed.rows.into_iter().map(MachineShown::from).collect(),
     };
     Ok(app.screen.answer(&shown, || match shown.machines.is_empty() {
         false => table(&shown.machines),
-        true => {
-            String::from("no such machines; workers see those of libvirt if `uri` in [machines] of config.toml is set")
-        }
+        true => String::from("no such VMs; workers see those of libvirt if `uri` in [machines] of config.toml is set"),
     }))
 }
 
@@ -127,10 +125,10 @@ fn table(machines: &[MachineShown]) -> String {
     let add = "`tresor item rule add all --policy POLICY` protects";
     match forgotten.count() {
         0 => {}
-        1 => text.push_str(&format!("\n\n1 new machine is not protected; {add} it")),
+        1 => text.push_str(&format!("\n\n1 new VM is not protected; {add} it")),
         count => {
             let count = human::count(count as u64);
-            text.push_str(&format!("\n\n{count} new machines are not protected; {add} them"));
+            text.push_str(&format!("\n\n{count} new VMs are not protected; {add} them"));
         }
     }
     text
@@ -170,6 +168,6 @@ mod tests {
         assert!(text.contains("new; rule all protects it soon"), "{text}");
         assert!(!text.contains("not protected"), "{text}");
         let text = table(&[new, forgotten].map(MachineShown::from));
-        assert!(text.contains("1 new machine is not protected"), "{text}");
+        assert!(text.contains("1 new VM is not protected"), "{text}");
     }
 }

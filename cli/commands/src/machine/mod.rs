@@ -52,11 +52,11 @@ pub async fn named(app: &App, cluster: &Cluster, text: &str) -> Result<MachineSp
 /// The machine of this host with a name or a UUID.
 async fn here(hypervisor: &dyn Hypervisor, text: &str) -> Result<MachineId, CliError> {
     let machine = find(hypervisor, text).await;
-    let machine = machine.doing(|| format!("could not look for machine {text}"))?;
+    let machine = machine.doing(|| format!("could not look for VM {text}"))?;
     machine.ok_or_else(|| {
         CliError::usage_hint(
-            format!("there is no machine {text} on this host"),
-            "`virsh list --all` shows the machines",
+            format!("there is no VM {text} on this host"),
+            "`virsh list --all` shows the VMs",
         )
     })
 }
@@ -140,8 +140,8 @@ pub async fn changed(
         return match says_more {
             false => Ok(None),
             true => Err(CliError::usage_hint(
-                "the item is not a machine, so these options mean nothing for it",
-                "name the machine, too: --machine NAME",
+                "the item is not a VM, so these options mean nothing for it",
+                "name the VM, too: --machine NAME",
             )),
         };
     };

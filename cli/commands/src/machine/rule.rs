@@ -75,7 +75,7 @@ async fn add(app: &App, args: RuleAddArgs) -> Result<Answer, CliError> {
     let rule = RuleShown::from(rule.doing(|| format!("could not add rule {name}"))?);
     Ok(app.screen.answer(&rule, || {
         human::plain(&format!(
-            "new machines that fit {} are protected in vault {} from now on, by policy {}",
+            "new VMs that fit {} are protected in vault {} from now on, by policy {}",
             rule.pattern, rule.vault, rule.policy
         ))
     }))

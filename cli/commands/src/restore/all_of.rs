@@ -107,7 +107,7 @@ pub(super) async fn find(app: &App, cluster: &Cluster, host: &str) -> Result<Fou
     let (back, older) = once(back);
     for Back { item, point } in older {
         app.screen.say(&human::plain(&format!(
-            "the point of {} in vault {} is left out: another vault has a newer one of the same machine",
+            "the point of {} in vault {} is left out: another vault has a newer one of the same VM",
             name(&item),
             vault_of(&item)
         )));

@@ -29,7 +29,7 @@ pub(crate) fn options(job: &Job) -> Option<String> {
     );
     let options: Vec<String> = drives.chain([format!("-qmp {}", shell::word(&monitor))]).collect();
     Some(human::plain(&format!(
-        "start the machine on {} with these options of QEMU, and leave the socket to Tresor: {}",
+        "start the VM on {} with these options of QEMU, and leave the socket to Tresor: {}",
         job.worker,
         options.join(" ")
     )))
@@ -54,7 +54,7 @@ mod tests {
             size: 1 << 30,
             address: String::from("/vm/a,b/vda.qcow2"),
         }];
-        insta::assert_snapshot!(options(&job).unwrap_or_default(), @"start the machine on kvm-7 with these options of QEMU, and leave the socket to Tresor: -drive file=/vm/a,,b/vda.qcow2,format=qcow2,if=virtio,discard=unmap,werror=stop,rerror=stop -qmp unix:/vm/a,,b/qmp,server=on,wait=off");
+        insta::assert_snapshot!(options(&job).unwrap_or_default(), @"start the VM on kvm-7 with these options of QEMU, and leave the socket to Tresor: -drive file=/vm/a,,b/vda.qcow2,format=qcow2,if=virtio,discard=unmap,werror=stop,rerror=stop -qmp unix:/vm/a,,b/qmp,server=on,wait=off");
         job.served[0].address = String::from("nbd+unix:///vda?socket=/s");
         assert_eq!(options(&job), None);
     }

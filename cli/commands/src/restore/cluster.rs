@@ -217,7 +217,7 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
 }
 
 fn text(shown: &RestoreShown) -> String {
-    let machine = shown.machine.as_ref().map(|name| format!("; defined machine {name}"));
+    let machine = shown.machine.as_ref().map(|name| format!("; defined VM {name}"));
     // The server of a machine that starts at once reads the data, and the job does not count them.
     let read = (shown.bytes_read > 0 || machine.is_none()).then(|| format!(", {} read", human::size(shown.bytes_read)));
     human::plain(&format!(

@@ -131,7 +131,7 @@ impl PreviewShown {
             let took = human::elapsed(seconds * 1000);
             text.push_str(&match self.starts_now {
                 true => {
-                    format!("\nthe machine would start at once, and its disks would be complete after about {took}")
+                    format!("\nthe VM would start at once, and its disks would be complete after about {took}")
                 }
                 false => format!("\nit would take about {took}"),
             });
@@ -207,7 +207,7 @@ mod tests {
             refused: Some(String::from(
                 "disk vda: /t/vda.qcow2 is in use: a QEMU process writes to it",
             )),
-            hint: Some(String::from("stop the machine")),
+            hint: Some(String::from("stop the VM")),
             warnings: vec![String::from("something is lost")],
             ..shown()
         };
@@ -218,7 +218,7 @@ mod tests {
             [
                 "it would take about 1 min 01 s",
                 "it would be refused: disk vda: /t/vda.qcow2 is in use: a QEMU process writes to it",
-                "hint: stop the machine",
+                "hint: stop the VM",
                 "something is lost"
             ]
         );

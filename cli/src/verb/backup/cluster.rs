@@ -221,7 +221,7 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
         let name = args.machine.as_deref().and_then(|text| text.rsplit(':').next());
         if args.item.is_none() && name.is_some_and(|name| name.parse::<MachineId>().is_ok()) {
             return Err(CliError::usage_hint(
-                "the UUID of a machine is no name for its item",
+                "the UUID of a VM is no name for its item",
                 "name the item, too: --item NAME",
             ));
         }
@@ -233,8 +233,7 @@ async fn request(app: &App, cluster: &Cluster, args: &BackupArgs) -> Result<Star
                 && cluster.find_item(&request.item, &request.vault).await?.is_none()
                 && let Some(item) = machine::item_of(cluster, &named, &request.vault).await?
             {
-                app.screen
-                    .note(&human::plain(&format!("machine {text} is item {item}")));
+                app.screen.note(&human::plain(&format!("VM {text} is item {item}")));
                 request.item = item;
             }
             request.spec = Some(ItemSpec {

@@ -57,7 +57,7 @@ pub(super) fn refuse_others(item: &str, known: &DiskPaths, disks: &DiskPaths) ->
             human::plain(path)
         ),
         format!(
-            "if both belong to the same machine, run the same command with `--item {}`; otherwise give another name with --item",
+            "if both belong to the same VM, run the same command with `--item {}`; otherwise give another name with --item",
             shell::word(&item)
         ),
     ))

@@ -93,7 +93,7 @@ pub(super) async fn recover(app: &App, args: ClusterRecoverArgs) -> Result<Answe
     if data == args.folder {
         return Err(CliError::usage_hint(
             format!(
-                "the command only reads {}, so the new coordinator needs another folder",
+                "the command only reads {}, so the new coordinator needs another directory",
                 data.display()
             ),
             "name it with --data DIR",
@@ -152,7 +152,7 @@ async fn begin_again(app: &App, doing: &'static str, remains: Remains, args: Ref
 
 fn text(shown: &RefoundedShown, data: &Path) -> String {
     format!(
-        "recovered cluster {}. It has a new identity, all machines have to join again, and all earlier tokens have ended.\n\
+        "recovered cluster {}. It has a new identity, all hosts have to join again, and all earlier tokens have ended.\n\
          authority   {}\n\
          token       {}\n\
          This is an administrator's token, and is shown only once. Next:\n\

@@ -112,7 +112,7 @@ async fn listen(args: &ConsoleArgs) -> Result<TcpListener, CliError> {
     let at = listener.local_addr().map_err(CliError::file("listen at", address))?;
     if !args.is_for_team() && !at.ip().is_loopback() {
         return Err(CliError::usage_hint(
-            format!("without a certificate the console cannot serve other machines at {address}"),
+            format!("without a certificate the console cannot serve other hosts at {address}"),
             "use --certificate and --key, or --behind-proxy; or forward the port with `ssh -L 7424:127.0.0.1:7424`",
         ));
     }

@@ -50,7 +50,7 @@ pub(crate) async fn run(app: &App, args: ClusterInitArgs) -> Result<Answer, CliE
             "made cluster {}\n\
              authority   {}\n\
              token       {}\n\
-             Keep a copy of the file cluster.key of this coordinator's folder elsewhere. Without it, no vault opens after a loss.\n\
+             Keep a copy of the file cluster.key of this coordinator's directory elsewhere. Without it, no vault opens after a loss.\n\
              This is the first administrator's token, and is shown only once. Next:\n\
              \u{20} tresor coordinator start\n\
              \u{20} tresor login {} --ca-fingerprint {}",

@@ -238,7 +238,7 @@ fn warnings(abilities: Abilities) -> Vec<&'static str> {
         warnings.push("the store does not refuse to overwrite an object; unique names protect the data, but taking the vault over takes longer");
     }
     if !abilities.deletes {
-        warnings.push("the store does not delete objects, so Tresor cannot free space there");
+        warnings.push("the store does not delete objects, so Tresor cannot run garbage collection there");
     }
     warnings
 }

@@ -115,7 +115,7 @@ impl<'a> Watched<'a> {
             if self.runs().await? {
                 let name = &self.name;
                 self.app.screen.note(&format!(
-                    "a cycle frees space in vault {name} already; waiting for its end"
+                    "garbage collection is already running in vault {name}; waiting for its end"
                 ));
                 let ended = Box::pin(self.finish(Waits::Asked)).await;
                 // If that one has failed, this one may do better.
@@ -162,7 +162,11 @@ impl<'a> Watched<'a> {
             if sweep.job > 0 {
                 moved = Instant::now();
                 let job = self.cluster.get_job(sweep.job).await?;
-                let begin = || self.app.screen.follow(&format!("freeing space in vault {}", self.name));
+                let begin = || {
+                    self.app
+                        .screen
+                        .follow(&format!("garbage collection in vault {}", self.name))
+                };
                 let stage = if job.stage.is_empty() { &job.state } else { &job.stage };
                 bar.get_or_insert_with(begin)
                     .heard(stage, job.bytes_done, job.bytes_total);
@@ -202,7 +206,7 @@ impl<'a> Watched<'a> {
                 return Ok(sweep);
             } else if sweep.paused && (is_brief || moved.elapsed() > PAUSED) {
                 return Err(CliError::usage_hint(
-                    "somebody has paused the cycle that runs",
+                    "somebody has paused the garbage collection run",
                     format!("`tresor vault sweep {} --resume` lets it go on", self.name),
                 ));
             }
@@ -212,7 +216,7 @@ impl<'a> Watched<'a> {
                     self.app.screen.note(if is_brief {
                         "stopping; the next backup or `tresor vault sweep` continues (press Ctrl-C again to stop at once)"
                     } else {
-                        "the cycle goes on; `tresor vault show` says what it has freed"
+                        "garbage collection goes on; `tresor vault show` says what it has freed"
                     });
                     tokio::spawn(end_at_next(signals));
                     return Err(CliError::Interrupted);

@@ -94,7 +94,11 @@ fn in_the_way(vault: &v1::Vault, until: Until<'_>) -> Option<String> {
     let unfilled = vault.stores.iter().filter(needed).find(|store| !store.error.is_empty());
     let why = match (kept, unfilled) {
         (Some((old, why)), _) => format!("store {} cannot leave yet: {why}", human::url(&old.url)),
-        (None, Some(store)) => format!("cannot copy to store {} now: {}", human::url(&store.url), store.error),
+        (None, Some(store)) => format!(
+            "cannot replicate to store {} now: {}",
+            human::url(&store.url),
+            store.error
+        ),
         (None, None) => return None,
     };
     let silent = vault.stores.iter().filter(|store| !needed(store));
@@ -226,7 +230,7 @@ pub(super) async fn wait(
             if let Some(job) = job.filter(|job| !is_put_off(job) && !begins_late(job, Timestamp::now())) {
                 is_filling = true;
                 has_moved |= job.bytes_done > 0;
-                let begin = || app.screen.follow(&format!("copying vault {name}"));
+                let begin = || app.screen.follow(&format!("replicating vault {name}"));
                 let stage = if job.stage.is_empty() { &job.state } else { &job.stage };
                 bar.get_or_insert_with(begin)
                     .heard(stage, job.bytes_done, job.bytes_total);
@@ -237,7 +241,7 @@ pub(super) async fn wait(
             } else if !until.is_tried_once() && !store.error.is_empty() && (is_brief || !has_moved) {
                 let url = human::url(&store.url);
                 return Err(failure(format!(
-                    "could not copy to store {url}: {}",
+                    "could not replicate to store {url}: {}",
                     human::plain(&store.error)
                 )));
             }
@@ -262,7 +266,7 @@ pub(super) async fn wait(
                 app.screen.note(if is_brief {
                     "stopping; the next backup continues (press Ctrl-C again to stop at once)"
                 } else {
-                    "the copy goes on; `tresor vault store list` says how far it is"
+                    "replication goes on; `tresor vault store list` says how far it is"
                 });
                 tokio::spawn(end_at_next(signals));
                 return Err(CliError::Interrupted);
@@ -366,7 +370,7 @@ mod tests {
             error: String::from("a pack may be in a store that does not answer"),
             ..new.clone()
         };
-        let expected = "cannot copy to store file:///new now: a pack may be in a store that does not answer. If store file:///old is lost for good, run `tresor vault store remove main file:///old --lost`: this gives up what only that store has";
+        let expected = "cannot replicate to store file:///new now: a pack may be in a store that does not answer. If store file:///old is lost for good, run `tresor vault store remove main file:///old --lost`: this gives up what only that store has";
         assert_eq!(
             says(&dead, &lacks),
             [Some(expected.to_owned()), Some(expected.to_owned())]

@@ -35,7 +35,7 @@ pub(crate) use sweep::do_due;
 pub(crate) async fn run(app: &App, verb: VaultVerb) -> Result<Answer, CliError> {
     if matches!(verb, VaultVerb::Create(_)) && app.store().is_some_and(|url| url.starts_with("memory:")) {
         return Err(CliError::usage(
-            "--store must be a folder or a bucket: a store in memory loses everything when its process ends",
+            "--store must be a directory or a bucket: a store in memory loses everything when its process ends",
         ));
     }
     let cluster = match verb {

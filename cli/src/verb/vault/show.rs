@@ -135,7 +135,7 @@ async fn managed(app: &App, vault: VaultId) -> Option<v1::Vault> {
     match app.node_of_home()?.get_vault(&vault.to_string()).await {
         Ok(vault) => Some(vault),
         Err(error) => {
-            tracing::info!(%vault, %error, "the node does not say how it frees space, and where the vault lies");
+            tracing::info!(%vault, %error, "the node does not report the vault's garbage collection and stores");
             None
         }
     }

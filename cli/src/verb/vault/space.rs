@@ -202,7 +202,7 @@ impl SpaceShown {
     pub(crate) fn next_text(&self, vault: &str, now: Timestamp) -> String {
         let mut parts = Vec::new();
         if self.cycle.as_ref().is_some_and(|cycle| cycle.step != "delete") {
-            parts.push(String::from("a cycle looks for what nobody needs"));
+            parts.push(String::from("garbage collection is looking for unused data"));
         }
         if self.bytes_deleting > 0 {
             parts.push(format!("{} are being deleted", human::size(self.bytes_deleting)));
@@ -223,7 +223,7 @@ impl SpaceShown {
                 those.map(|(_, bytes)| bytes).sum()
             };
             let when = match first.duration_since(now).as_secs() {
-                ..60 => String::from("with the next cycle"),
+                ..60 => String::from("with the next garbage collection run"),
                 left => format!("in {}", human::age(left)),
             };
             let later = match sum(false) {
@@ -317,7 +317,7 @@ mod tests {
             waits: vec![wait(1, "2026-03-10T08:00:00Z", 0)],
             ..Default::default()
         };
-        let line = "5.0 GiB are being deleted; 1.0 GiB will be freed with the next cycle";
+        let line = "5.0 GiB are being deleted; 1.0 GiB will be freed with the next garbage collection run";
         assert_eq!(next(sweep), line);
     }
 

@@ -255,7 +255,7 @@ fn ask_first(app: &App, yes: bool, vault: &v1::Vault) -> Result<(), CliError> {
         return Ok(());
     }
     let question = format!(
-        "The first copy reads {} from {} and writes them to the new store. Go on?",
+        "The initial replication reads {} from {} and writes them to the new store. Go on?",
         human::size(vault.bytes_stored),
         human::url(&vault.url)
     );

@@ -39,7 +39,7 @@ pub(super) async fn run(app: &App, cluster: &Cluster, args: VaultSweepArgs) -> R
     let acting = Box::pin(act(app, &watched, action, args.min_age.as_deref()));
     let sweep = acting
         .await
-        .doing(|| format!("could not free space in vault {}", watched.name))?;
+        .doing(|| format!("could not run garbage collection in vault {}", watched.name))?;
     // The cycle may have been the first to see versions.
     let versioned = cluster.get_vault(&vault.id).await?.versioned;
     let shown = Swept {
@@ -99,8 +99,8 @@ pub(crate) async fn do_due(app: &App) -> bool {
         }
         Ok::<_, CliError>(())
     };
-    is_interrupted(app, "copy to all stores", copying).await
-        || is_brief && is_interrupted(app, "free space", freeing).await
+    is_interrupted(app, "replicate to all stores", copying).await
+        || is_brief && is_interrupted(app, "run garbage collection", freeing).await
         || is_brief && is_interrupted(app, "verify the vault", verify_due(app, &cluster)).await
 }
 
@@ -157,7 +157,7 @@ fn text(shown: &Swept, action: Action, now: Timestamp) -> String {
     let (vault, space) = (human::plain(&shown.vault), &shown.space);
     let did = match (action, shown.bytes_freed) {
         (Action::Try, _) => return format!("vault {vault}: {}", space.tried_text()),
-        (Action::Resume, _) => String::from("cycles free space again"),
+        (Action::Resume, _) => String::from("garbage collection is resumed"),
         (Action::Nothing, _) => space.min_age_text(),
         (_, 0) => String::new(),
         (_, freed) => space.freed_text(freed),

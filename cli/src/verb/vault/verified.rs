@@ -73,7 +73,7 @@ impl Verified {
             Shown::Job(job) => match self.findings {
                 0 => format!("{}: no damage found", job.about()),
                 count => format!(
-                    "{}: {}; `tresor point list` shows the harmed points",
+                    "{}: {}; `tresor point list` shows the damaged points",
                     job.about(),
                     human::many(count as usize, "finding")
                 ),

@@ -194,7 +194,7 @@ async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Resu
     // Some errors of a store look like a missing key. Then this fails in the same way.
     let (header, _) = open_header(store.backend.as_ref(), &store.url).await?;
     app.screen.note(&format!(
-        "{}; so the command cannot say which recovery points the damage harms",
+        "{}; so the command cannot say which recovery points the damage affects",
         error.chain()
     ));
     let target = Target::keyless(store.backend, header.vault);
@@ -227,7 +227,7 @@ pub(super) fn text(shown: &VerifyShown) -> String {
             human::plain(&finding.what)
         ));
         for point in &finding.points {
-            text.push_str(&format!("  harms point {point}\n"));
+            text.push_str(&format!("  affects point {point}\n"));
         }
     }
     let more = (shown.findings.len() as u64 + shown.findings_more).saturating_sub(FINDINGS_SHOWN as u64);
@@ -243,7 +243,7 @@ pub(super) fn text(shown: &VerifyShown) -> String {
     let result = match shown.findings.len() as u64 + shown.findings_more {
         0 => String::from("no damage found"),
         count => format!(
-            "{}, {} harmed",
+            "{}, {} damaged",
             human::many(count as usize, "finding"),
             human::many(shown.points_harmed.len(), "recovery point")
         ),

@@ -183,7 +183,7 @@ fn details(worker: &WorkerShown) -> String {
         ("host", worker.host.clone()),
         ("region", worker.region.clone().unwrap_or_default()),
         ("state", worker.state.clone()),
-        ("last heard", heard(worker)),
+        ("last seen", heard(worker)),
         ("clock", clock(worker.clock_ms)),
         ("version", worker.version.clone()),
         ("labels", labels(&worker.labels)),
@@ -272,7 +272,7 @@ mod tests {
         host             kvm-7.x.org
         region           north
         state            ready
-        last heard       0.9 s ago
+        last seen        0.9 s ago
         version          0.1.0
         labels           site=a
         jobs             2 running, room for 2 more

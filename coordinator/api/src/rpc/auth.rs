@@ -257,7 +257,7 @@ impl Auth {
                 Denied::Certificate,
                 Code::Unauthenticated,
                 message,
-                "a removed machine can join again as a new one",
+                "a removed host can join again as a new one",
             ),
         }
     }
@@ -308,7 +308,7 @@ impl Auth {
                     Denied::Certificate,
                     Code::Unauthenticated,
                     format!("worker {id} {what} in this cluster"),
-                    "a removed machine can join again as a new one",
+                    "a removed host can join again as a new one",
                 ))
             }
         }
@@ -525,7 +525,7 @@ fn expiry_clock(state: &State, wall: jiff::Timestamp) -> Time {
 /// The role of a token with the right secret, or what is wrong with the token.
 fn good(row: &Token, now: Time) -> Result<String, &'static str> {
     let TokenUse::Api { role } = &row.used_for else {
-        return Err("it is a join token, which only lets machines join");
+        return Err("it is a join token, which only lets hosts join");
     };
     if row.revoked {
         return Err("it was revoked; ask an administrator for another one");

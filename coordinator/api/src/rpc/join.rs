@@ -77,7 +77,7 @@ fn check(state: &State, token: &JoinToken, now: Time) -> Result<Role, &'static s
         return Err("its secret is wrong");
     }
     let TokenUse::Join { role, .. } = &row.used_for else {
-        return Err("it is a token for a person or a program; machines join with a join token");
+        return Err("it is a token for a person or a program; hosts join with a join token");
     };
     if row.revoked {
         return Err("it was revoked; make another one with `tresor cluster join-token create`");
@@ -86,7 +86,7 @@ fn check(state: &State, token: &JoinToken, now: Time) -> Result<Role, &'static s
         return Err("it has expired; make another one with `tresor cluster join-token create`");
     }
     role.parse()
-        .map_err(|_| "it is for a kind of machine that this program does not know")
+        .map_err(|_| "it is for a kind of node that this program does not know")
 }
 
 /// The key of a joining node's change. It follows from the caller's key, the token and the node, so nobody gets another node's number by repeating a key.
@@ -150,7 +150,7 @@ impl JoinService {
 
     /// The authority of the cluster. It is opened for each certificate and dropped after it: nodes join seldom.
     fn authority(&self) -> Answer<Authority> {
-        let doing = "open the cluster's authority";
+        let doing = "open the cluster's CA";
         let handle = &self.services.handle;
         let wrapped = handle.read(|state| state.cluster().map(|cluster| cluster.ca_key.clone()));
         let wrapped = wrapped
@@ -200,7 +200,7 @@ impl JoinService {
         });
         let role = match checked {
             (Ok(role), ca) if ca == Some(token.ca) => role,
-            (Ok(_), _) => return Err(NotJoined::Token("it belongs to another authority")),
+            (Ok(_), _) => return Err(NotJoined::Token("it belongs to another CA")),
             (Err(hint), _) => {
                 tracing::info!(token = %token, reason = hint, "join token refused");
                 return Err(NotJoined::Token(hint));

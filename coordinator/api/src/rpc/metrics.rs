@@ -233,18 +233,18 @@ impl Metrics {
         );
         page.gauge(
             "tresor_coordinator_authority_end_timestamp_seconds",
-            "When the certificate of the cluster's authority ends.",
+            "When the certificate of the cluster's CA ends.",
             ends(identity.ca().validity().not_after),
         );
         let Some(room) = *locked(&self.room) else { return };
         page.gauge(
             "tresor_coordinator_disk_free_bytes",
-            "Free space on the file system of the coordinator's folder.",
+            "Free space on the file system of the coordinator's directory.",
             float(room.free),
         );
         page.gauge(
             "tresor_coordinator_disk_size_bytes",
-            "Size of the file system of the coordinator's folder.",
+            "Size of the file system of the coordinator's directory.",
             float(room.size),
         );
         page.gauge(

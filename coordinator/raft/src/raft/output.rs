@@ -153,7 +153,7 @@ pub enum NotChanged {
     #[error("member {0} has not caught up")]
     Behind(MemberId),
     /// No majority of the new voters was seen recently, so the cluster would lose its quorum.
-    #[error("a majority of the voters after the change was not heard of lately")]
+    #[error("a majority of the voters after the change was not seen recently")]
     NoMajority,
 }
 
@@ -171,7 +171,7 @@ pub enum NotTransferred {
     NotLeader,
     #[error("member {0} does not vote")]
     NoVoter(MemberId),
-    #[error("no other voter was heard of lately")]
+    #[error("no other voter was seen recently")]
     Nobody,
 }
 

@@ -53,7 +53,7 @@ pub struct Rocks {
 impl Rocks {
     /// Creates empty tables, and the directory if needed. The directory must not hold a database.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
-        fs::create_dir_all(path).map_err(|e| disk("make its folder", e))?;
+        fs::create_dir_all(path).map_err(|e| disk("make its directory", e))?;
         // Without its list of files, RocksDB would treat the remains of a database as an empty directory, and delete them.
         if let Some(left) = names(path)?.into_iter().find(|name| is_data(name)) {
             return Err(StoreError::Damaged(
@@ -84,7 +84,7 @@ impl Rocks {
                 _ => open(path, &database()),
             },
             Err(e) if e.kind() == io::ErrorKind::NotFound => Err(StoreError::Missing),
-            Err(e) => Err(disk("look at its folder", e)),
+            Err(e) => Err(disk("look at its directory", e)),
         }
     }
 
@@ -296,7 +296,7 @@ fn piece(pairs: &mut DBRawIterator<'_>, bytes_max: usize) -> Result<Vec<Pair>, S
 fn names(path: &Path) -> Result<Vec<String>, StoreError> {
     let name = |file: io::Result<fs::DirEntry>| file.map(|file| file.file_name().to_string_lossy().into_owned());
     let names = fs::read_dir(path).and_then(|files| files.map(name).collect());
-    names.map_err(|e| disk("list its folder", e))
+    names.map_err(|e| disk("list its directory", e))
 }
 
 fn is_data(name: &str) -> bool {

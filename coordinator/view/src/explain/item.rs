@@ -40,9 +40,9 @@ pub(crate) fn explain_item(seen: Seen<'_>, id: ItemId) -> Result<Explanation, Re
     }
     if let Some(since) = state.machines().get(&id).and_then(|machine| machine.distrusted) {
         say(format!(
-            "Since {since} each backup reads all of its disks, because the record of changes had missed some."
+            "Since {since} each backup reads all of its disks, because the dirty bitmap had missed some changes."
         ));
-        say(String::from("Protect the machine again to trust the record again."));
+        say(String::from("Protect the VM again to trust the bitmap again."));
     }
     if standing.unscheduled {
         say(format!("It has no schedule: {}.", unscheduled_because(state, item)));

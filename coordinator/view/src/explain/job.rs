@@ -47,7 +47,7 @@ pub fn explain_job(seen: Seen<'_>, id: JobId) -> Result<Explanation, RequestErro
         JobState::Leased => runs(seen, id, job),
         JobState::Done { point } => match point {
             Some(point) => vec![format!("It made point {point}.")],
-            None if job.findings > 0 => vec![format!("It found {} harmed points.", job.findings)],
+            None if job.findings > 0 => vec![format!("It found {} damaged points.", job.findings)],
             None => vec![String::from("It succeeded.")],
         },
         JobState::Failed => failed(job),
@@ -68,7 +68,7 @@ fn waits(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
     let mut because = Vec::new();
     if job.cancel_requested {
         because.push(String::from(
-            "It is being cancelled: its worker has to end its process, and does so when no machine needs it. If that host never returns, cancel the job again. Machines that ran on the point then lose their disks.",
+            "It is being cancelled: its worker has to end its process, and does so when no VM needs it. If that host never returns, cancel the job again. VMs that ran on the point then lose their disks.",
         ));
     }
     let waiting = explain(seen.state, seen.presence, seen.plans, id, seen.now, seen.now_ms);
@@ -113,9 +113,9 @@ fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
     }
     // First name the workers that could do the job later, because waiting helps with them.
     let kind = |unfit: &Unfit| match unfit {
-        Unfit::Busy => (0, String::from("have no free permit")),
+        Unfit::Busy => (0, String::from("are at their limit of concurrent jobs")),
         Unfit::Elsewhere => (1, String::from("let others try first, which may do it better")),
-        Unfit::Silent => (2, String::from("are silent")),
+        Unfit::Silent => (2, String::from("are offline")),
         Unfit::Limited { limit, max } => (0, format!("wait: {limit} is limited to {max} jobs at a time")),
         Unfit::Drained => (3, String::from("drain")),
         Unfit::NoJobs => (7, String::from("run no jobs")),
@@ -126,7 +126,7 @@ fn unfit(workers: &[(String, Unfit)]) -> Vec<String> {
         Unfit::Store(url) => (4, format!("do not reach {url}")),
         Unfit::Label(wanted) => (5, format!("have no label {wanted}")),
         Unfit::Host(wanted) => (6, format!("do not run on {wanted}, where the disks are")),
-        Unfit::Machine => (6, String::from("do not have the machine now")),
+        Unfit::Machine => (6, String::from("do not have the VM now")),
     };
     let mut counts = std::collections::BTreeMap::new();
     for (_, unfit) in workers {
@@ -169,7 +169,7 @@ fn runs(seen: Seen<'_>, id: JobId, job: &Job) -> Vec<String> {
     }
     if !seen.presence.is_present(seen.state, attempt.worker, seen.now_ms) {
         because.push(format!(
-            "Worker {worker} is silent. When its lease ends, another worker tries the job again."
+            "Worker {worker} is offline. When its lease ends, another worker tries the job again."
         ));
     }
     if job.cancel_requested {
@@ -256,7 +256,7 @@ pub fn why_no_log(state: &State, attempt: &Attempt, heard: Option<(Time, LastHea
         .as_ref()
         .is_some_and(|failure| failure.kind == failure::Kind::Lost);
     if was_lost {
-        return format!("worker {worker} became silent, and did not report its log{last}");
+        return format!("worker {worker} went offline, and did not report its log{last}");
     }
     if now.since(ended) < ON_ITS_WAY_MS {
         return format!("worker {worker} has not reported its log yet");

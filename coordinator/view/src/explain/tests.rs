@@ -108,7 +108,7 @@ fn a_job_that_is_next_says_how_many_are_before_it() {
         ]
     );
     let nobody = job(&story, &Presence::default(), first);
-    assert_eq!(nobody.because[1], "Worker w1 is silent.");
+    assert_eq!(nobody.because[1], "Worker w1 is offline.");
 }
 
 #[test]
@@ -173,7 +173,12 @@ fn a_job_that_runs_says_where_and_how_far_it_is() {
     );
     story.does(Command::Cancel { job: id });
     let explained = job(&story, &Presence::default(), id);
-    assert!(explained.because.iter().any(|because| because.contains("w1 is silent")));
+    assert!(
+        explained
+            .because
+            .iter()
+            .any(|because| because.contains("w1 is offline"))
+    );
     assert!(
         explained
             .because
@@ -384,7 +389,7 @@ fn a_machine_whose_record_of_changes_was_wrong_says_why_all_of_it_is_read() {
         let because = item(story, web).because;
         because
             .iter()
-            .any(|why| why.contains("the record of changes had missed some"))
+            .any(|why| why.contains("the dirty bitmap had missed some changes"))
     };
     assert!(!says_so(&story));
     let made = MachinePoint {

@@ -185,7 +185,7 @@ fn clock(seen: Seen<'_>, said: &mut Vec<String>) {
         let has_policy = seen.state.policies().iter().next().is_some();
         if let Some(step) = stopped.filter(|step| *step < 0) {
             said.push(format!(
-                "The clock of this machine is {} behind the clock of an earlier command. Check it. If it is right, let `tresor node start` run for a day: it confirms the clock, and points expire again",
+                "The clock of this host is {} behind the clock of an earlier command. Check it. If it is right, let `tresor node start` run for a day: it confirms the clock, and points expire again",
                 span_in_words(step.saturating_abs())
             ));
         } else if let (true, (2.., Some(since))) = (stopped.is_some() && has_policy, seen.state.steps_in_doubt()) {
@@ -297,7 +297,7 @@ fn coordinators(seen: Seen<'_>, said: &mut Vec<String>) {
             .count();
         let spare = left.saturating_sub(voters / 2 + 1);
         said.push(format!(
-            "Silent coordinators: {}. {}",
+            "Offline coordinators: {}. {}",
             listed(silent.iter().map(|node| node.name.as_str())),
             match spare {
                 0 => "If one more fails, the cluster stops working.".to_owned(),
@@ -362,7 +362,7 @@ fn hosts_away(seen: Seen<'_>, items: &Items, said: &mut Vec<String>) {
     let silent = state.workers_by_name().filter(|(_, id)| is_silent(id));
     let silent: Vec<&str> = silent.map(|(name, _)| name).collect();
     if !silent.is_empty() {
-        said.push(format!("Silent workers: {}", listed(silent)));
+        said.push(format!("Offline workers: {}", listed(silent)));
     }
     if items.unreachable.count > 0 {
         said.push(format!(
@@ -383,7 +383,7 @@ fn machines(seen: Seen<'_>, said: &mut Vec<String>) {
         // The next worker goes on with what one had that stopped.
         if let Some(failure) = failure.filter(|failure| failure.kind != failure::Kind::Lost) {
             said.push(format!(
-                "Machine {} on {host} does not have all of its disks yet: {} (tresor job show {id})",
+                "VM {} on {host} does not have all of its disks yet: {} (tresor job show {id})",
                 machine.name,
                 shown(&failure.message)
             ));

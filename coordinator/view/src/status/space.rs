@@ -48,7 +48,7 @@ fn versions(seen: Seen<'_>, said: &mut Vec<String>) {
         let unready = sweeps::unready(state, presence, seen.now_ms);
         if !unready.is_empty() {
             said.push(format!(
-                "The space of removed points is freed when every coordinator and worker has the new version. Update tresor on: {}",
+                "Garbage collection frees the space of removed points when every coordinator and worker has the new version. Update tresor on: {}",
                 listed(unready.iter().map(String::as_str))
             ));
         }
@@ -60,14 +60,14 @@ fn failed(name: &str, row: &Sweep) -> Option<String> {
         let failed = cycle.failed.as_ref();
         let failed = failed.filter(|failed| failed.failure.kind != failure::Kind::Cancelled)?;
         return Some(format!(
-            "Could not delete what no point needs in vault {name}: {}. The cluster tries it again: tresor explain job {}",
+            "Garbage collection could not delete unused data in vault {name}: {}. The cluster tries it again: tresor explain job {}",
             shown(&failed.failure.message),
             failed.job
         ));
     }
     let why = row.ended.as_ref().map(|ended| shown(&ended.why));
     let why = why.filter(|why| row.failures > 0 && !why.is_empty())?;
-    Some(format!("Could not free space in vault {name}: {why}"))
+    Some(format!("Could not run garbage collection in vault {name}: {why}"))
 }
 
 /// A part of the cycle that runs has failed, and has not ended it yet. In a home nothing happens before the next command.
@@ -85,7 +85,7 @@ fn failing(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep) -> Option<S
     let (job, failure) =
         failures.find(|(_, failure)| !matches!(failure.kind, failure::Kind::Cancelled | failure::Kind::Lost))?;
     Some(format!(
-        "Could not free space in vault {name}: job {job} failed: {}",
+        "Could not run garbage collection in vault {name}: job {job} failed: {}",
         shown(&failure.message)
     ))
 }
@@ -95,7 +95,7 @@ fn lasts(seen: Seen<'_>, name: &str, row: &Sweep) -> Option<String> {
     let lasted = seen.now.since(cycle.begun);
     (lasted >= LONG_MS).then(|| {
         format!(
-            "The cycle that frees space in vault {name} has been running for {}: tresor vault show {name}",
+            "Garbage collection in vault {name} has been running for {}: tresor vault show {name}",
             span_in_words(lasted)
         )
     })
@@ -134,9 +134,7 @@ fn short(seen: Seen<'_>, (name, id): (&str, VaultId), row: &Sweep, room: Room) -
         .map_or(0, |list| goes.min(list.said.stored.saturating_sub(list.said.needed)));
     let held = seen.state.held_back_in(id).len();
     let helps = if row.is_paused {
-        format!(
-            "Somebody paused the deletion of what no point needs. To go on, run: tresor vault sweep {name} --resume"
-        )
+        format!("Somebody paused garbage collection. To go on, run: tresor vault sweep {name} --resume")
     } else if goes > 0 {
         format!(
             "{} will be freed in about a day. To free them at once, run: tresor vault sweep {name} --now",

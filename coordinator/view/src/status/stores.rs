@@ -72,7 +72,7 @@ fn problem(seen: Seen<'_>, vault: VaultId, number: u16, store: &Store) -> Option
     let behind = seen.state.behind(vault, number);
     match &store.standing {
         Standing::Doubted { why, since, .. } if !why.is_empty() && seen.now.since(*since) >= DOUBT_MS => Some(format!(
-            "has to be compared with the others, because {}. Until then no space is freed in this vault",
+            "has to be compared with the others, because {}. Until then garbage collection frees no space in this vault",
             shown(why)
         )),
         Standing::Counts { .. } if behind.since.is_some_and(|since| seen.now.since(since) >= BEHIND_MS) => Some(

@@ -170,7 +170,7 @@ fn nobody_there_to_work_is_told() {
     story.protect("web", Some(DAILY));
     let nobody = reported_with(&story, &Presence::default(), &[]);
     attends(&nobody, "No worker is ready");
-    attends(&nobody, "Silent workers: w1");
+    attends(&nobody, "Offline workers: w1");
     assert_eq!(nobody.workers[0].state, "silent");
     // Not lately enough.
     let mut presence = Presence::default();
@@ -223,13 +223,13 @@ fn a_machine_that_cannot_go_on_without_its_point_is_told() {
             epoch,
             failure: Failure {
                 kind,
-                message: String::from("machine web-2 is paused"),
+                message: String::from("VM web-2 is paused"),
                 hint: String::new(),
             },
             retry_at: Some(story.now),
         });
         let said = reported(&story).attention;
-        let sentence = "Machine web-2 on w1 does not have all of its disks yet: machine web-2 is paused";
+        let sentence = "VM web-2 on w1 does not have all of its disks yet: VM web-2 is paused";
         assert_eq!(said.iter().any(|said| said.contains(sentence)), is_told, "{said:?}");
     }
 }
@@ -343,7 +343,7 @@ fn clocks_are_told() {
     );
     attends(
         &report,
-        "Silent coordinators: c3. If one more fails, the cluster stops working.",
+        "Offline coordinators: c3. If one more fails, the cluster stops working.",
     );
     assert_eq!(report.coordinators.len(), 3);
 }

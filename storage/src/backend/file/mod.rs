@@ -163,7 +163,7 @@ impl Root {
     fn error(&self, operation: &'static str, name: &str, errno: Errno) -> BackendError {
         // If the root itself was removed, do not report its objects as missing.
         if errno == Errno::NOENT && rustix::fs::fstat(&self.fd).is_ok_and(|stat| stat.st_nlink == 0) {
-            return BackendError::refused(operation, name, "the store's folder was removed");
+            return BackendError::refused(operation, name, "the store's directory was removed");
         }
         map_errno(operation, name, errno)
     }

@@ -23,7 +23,7 @@ fn silent() -> MutexGuard<'static, BTreeSet<PathBuf>> {
 fn no_answer() -> Error {
     Error::new(
         ErrorKind::TimedOut,
-        "the folder does not answer; if it is on a share, check that its server runs",
+        "the directory does not answer; if it is on a share, check that its server runs",
     )
 }
 
@@ -50,7 +50,7 @@ pub(super) fn in_time<T: Send + 'static>(
         .spawn(opening)?;
     match told.recv_timeout(max) {
         Ok(opened) => opened,
-        Err(RecvTimeoutError::Disconnected) => Err(Error::other("the thread that opens the folder has crashed")),
+        Err(RecvTimeoutError::Disconnected) => Err(Error::other("the thread that opens the directory has crashed")),
         Err(RecvTimeoutError::Timeout) => {
             let mut silent = silent();
             told.try_recv().unwrap_or_else(|_| {

@@ -110,7 +110,7 @@ impl FileBackend {
         Err(BackendError::unavailable(
             "put",
             name,
-            "its folder vanished again and again",
+            "its directory vanished again and again",
         ))
     }
 

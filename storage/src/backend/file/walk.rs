@@ -63,7 +63,7 @@ impl Root {
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::Directory => {
                     if folder.matches('/').count() >= DEPTH_MAX {
-                        let source = "folders are nested too deeply (a link to a folder above?)";
+                        let source = "directories are nested too deeply (a link to a directory above?)";
                         return Err(BackendError::refused("list", folder, source));
                     }
                     folders.push(format!("{folder}{name}/"));

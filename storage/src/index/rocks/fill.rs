@@ -346,7 +346,7 @@ pub(super) fn clear(path: &Path) -> Result<(), IndexError> {
         }
         Ok(())
     };
-    clear().map_err(|e| io_trouble("clear the folder", e))
+    clear().map_err(|e| io_trouble("clear the directory", e))
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub(super) fn open(path: &Path, mut options: Options) -> Result<Opened, IndexErr
 }
 
 pub(super) fn create(path: &Path, mut options: Options) -> Result<Opened, IndexError> {
-    fs::create_dir_all(path).map_err(|e| io_trouble("make the folder", e))?;
+    fs::create_dir_all(path).map_err(|e| io_trouble("make the directory", e))?;
     for name in names(path)? {
         if name == "CURRENT" || name.starts_with("MANIFEST-") || name.ends_with(".sst") || name.ends_with(".log") {
             return Err(IndexError::Stale(format!("there is one already at {}", path.display())));
@@ -78,19 +78,19 @@ pub(super) fn destroy(path: &Path) -> Result<(), IndexError> {
     })?;
     match fs::remove_dir(path) {
         Err(e) if !matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty) => {
-            Err(io_trouble("remove the folder", e))
+            Err(io_trouble("remove the directory", e))
         }
         _ => Ok(()),
     }
 }
 
 fn names(path: &Path) -> Result<Vec<String>, IndexError> {
-    let files = fs::read_dir(path).map_err(|e| io_trouble("list the folder", e))?;
+    let files = fs::read_dir(path).map_err(|e| io_trouble("list the directory", e))?;
     let name = |file: io::Result<fs::DirEntry>| file.map(|file| file.file_name().to_string_lossy().into_owned());
     files
         .map(name)
         .collect::<io::Result<_>>()
-        .map_err(|e| io_trouble("list the folder", e))
+        .map_err(|e| io_trouble("list the directory", e))
 }
 
 pub(super) fn family<'a>(db: &'a DB, name: &str) -> &'a ColumnFamily {

@@ -180,7 +180,7 @@ fn long_a_disk_that_only_qemu_can_read_is_backed_up_while_it_runs_and_refused_ot
             let refused = site.run(&["backup", "--machine", &machine.name]);
             let said = format!("{refused}");
             assert!(
-                refused.code != 0 && said.contains(why) && said.contains("start the machine"),
+                refused.code != 0 && said.contains(why) && said.contains("start the VM"),
                 "{said}"
             );
         }
@@ -396,10 +396,7 @@ fn long_a_restored_machine_shares_nothing_with_the_old_one_and_replaces_no_saved
     }
     site.sh("virsh managedsave-remove web");
     let replaced = site.done(&whole);
-    assert!(
-        replaced.stderr.contains("snapshots of the old machine (one)"),
-        "{replaced}"
-    );
+    assert!(replaced.stderr.contains("snapshots of the old VM (one)"), "{replaced}");
 }
 
 #[test]

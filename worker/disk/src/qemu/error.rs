@@ -56,7 +56,7 @@ impl QemuError {
             Self::NotInstalled { .. } => Some("install qemu-utils"),
             Self::Failed {
                 cause: Cause::Locked, ..
-            } => Some("stop the machine or the program that uses the image"),
+            } => Some("stop the VM or the program that uses the image"),
             Self::Name => Some("rename the file, or use a symbolic link to it"),
             _ => None,
         }

@@ -105,15 +105,15 @@ impl SinkError {
         match self {
             Self::Exists(_) => Some("use --overwrite to replace it, or --in-place to write only the differences"),
             Self::Missing { .. } => Some("leave out --in-place to make a new file"),
-            Self::NoFolder(_) => Some("make the folder, or name another target"),
+            Self::NoFolder(_) => Some("make the directory, or name another target"),
             Self::Denied { .. } => Some("run the command as a user who may write there"),
             Self::ReadOnly { .. } => Some(
-                "a service may write only to its home; restore there, or name the folder in its drop-in restore-here.conf (in Kubernetes: workers.restorePaths)",
+                "a service may write only to its home; restore there, or name the directory in its drop-in restore-here.conf (in Kubernetes: workers.restorePaths)",
             ),
             Self::Full { .. } | Self::NoRoom { .. } => Some("free space at the target, or restore elsewhere"),
-            Self::InUse { .. } => Some("stop the machine, or unmount the device first"),
+            Self::InUse { .. } => Some("stop the VM, or unmount the device first"),
             Self::Below { is_part: false, .. } => Some(
-                "restore to the newest image of the chain or to another file; move images that nobody needs to another folder",
+                "restore to the newest image of the chain or to another file; move images that nobody needs to another directory",
             ),
             Self::Below { is_part: true, .. } => Some("restore to the image itself, or to another file"),
             Self::NotWritable { .. } => Some("use --overwrite to replace it, or restore to another file"),

@@ -178,7 +178,7 @@ fn look_for_users(spec: &SinkSpec, file: &File, warnings: &Warnings) -> Result<(
         Users::Writer(why) => Err(SinkError::InUse { path, why: why.into() }),
         Users::Unknown => {
             warnings.add(format!(
-                "this process may not see the open files of others, so it cannot know whether a running machine uses {}",
+                "this process may not see the open files of others, so it cannot know whether a running VM uses {}",
                 path.display()
             ));
             Ok(())

@@ -158,7 +158,7 @@ impl NewFile {
             let folder = self.temporary.parent().unwrap_or(Path::new("/"));
             File::open(folder)
                 .and_then(|folder| folder.sync_all())
-                .map_err(|e| failed("sync the folder of", e))?;
+                .map_err(|e| failed("sync the directory of", e))?;
         }
         Ok(())
     }
@@ -218,7 +218,7 @@ fn changed_format(path: &Path, new: &File) -> Option<String> {
     let (old, new) = (format(&File::open(path).ok()?), format(new));
     (old != new).then(|| {
         format!(
-            "the format of {} changed from {old} to {new}; if its machine expects {old}, restore with --format {old}",
+            "the format of {} changed from {old} to {new}; if its VM expects {old}, restore with --format {old}",
             path.display()
         )
     })

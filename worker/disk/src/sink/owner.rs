@@ -29,7 +29,7 @@ pub(super) fn keep(path: &Path, new: &File) -> Option<String> {
     let path = path.display();
     (!lost.is_empty()).then(|| {
         format!(
-            "could not give {path} everything that the old file had: {}; check that the machine can open it",
+            "could not give {path} everything that the old file had: {}; check that the VM can open it",
             lost.join(", ")
         )
     })

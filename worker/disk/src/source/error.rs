@@ -112,9 +112,9 @@ impl SourceError {
 
     pub fn hint(&self) -> Option<&'static str> {
         match self {
-            Self::InUse { .. } => Some(
-                "stop the machine, back up a snapshot of the disk, or use --allow-live, which marks the point as live",
-            ),
+            Self::InUse { .. } => {
+                Some("stop the VM, back up a snapshot of the disk, or use --allow-live, which marks the point as live")
+            }
             Self::Shrunk { .. } => {
                 Some("another program shortened the file during the backup; stop that program and back up again")
             }
@@ -130,7 +130,7 @@ impl SourceError {
             Self::Unsupported { remedy, .. } => *remedy,
             Self::Undeclared { likeness, .. } => Some(likeness.advice()),
             Self::UndeclaredBase { .. } => Some(
-                "write the format into the image while no machine uses it: `qemu-img rebase -u -b BASE -F FORMAT IMAGE`, with BASE exactly as in the image (without -b the image would lose its base)",
+                "write the format into the image while no VM uses it: `qemu-img rebase -u -b BASE -F FORMAT IMAGE`, with BASE exactly as in the image (without -b the image would lose its base)",
             ),
             Self::Unfinished { .. } => {
                 Some("restore it again: `tresor restore POINT --to PATH --in-place` goes on where it ended")

@@ -102,7 +102,7 @@ const OTHERS: [(&[&str], &str); 9] = [
     (&["hdd"], "a Parallels image"),
     (&["avhd", "avhdx", "vhds"], "a checkpoint or shared disk of Hyper-V"),
     (&["ova", "ovf"], "an appliance"),
-    (&["vma", "xva"], "an archive of a virtual machine"),
+    (&["vma", "xva"], "an archive of a VM"),
     (&["tar", "tgz", "zip", "7z", "rar"], "an archive"),
     (&["gz", "bz2", "xz", "zst", "lz4", "lzo"], "a compressed file"),
 ];

@@ -141,8 +141,8 @@ pub fn examine(path: &Path, format: DiskFormat, allow_live: bool, allow_backing:
         if facts.backing.is_none() && !header::has_filled(&file.file, file.size, &facts).map_err(failed)? {
             return Err(SourceError::Unsupported {
                 path,
-                why: "its machine ended before all data were moved into it from a recovery point",
-                remedy: Some("leave the machine off for a minute, so that the worker can put its disks in order"),
+                why: "its VM ended before all data were moved into it from a recovery point",
+                remedy: Some("leave the VM off for a minute, so that the worker can put its disks in order"),
             });
         }
         let is_device = file.kind == FileType::BlockDevice;
@@ -254,7 +254,7 @@ impl Rules {
             .is_some_and(|colon| name.find('/').is_none_or(|slash| colon < slash))
         {
             let why = match is_served(name) {
-                true => "its data are moved from a recovery point while its machine runs",
+                true => "its data are moved from a recovery point while its VM runs",
                 false => "Tresor only follows references to files",
             };
             return Err(refused(why, false));
@@ -264,7 +264,7 @@ impl Rules {
             .canonicalize()
             .map_err(|source| SourceError::from_io("open", &file, source))?;
         if !self.allow_backing && !real.starts_with(&self.folder) {
-            return Err(refused("it is outside the image's folder", true));
+            return Err(refused("it is outside the image's directory", true));
         }
         Ok(file)
     }

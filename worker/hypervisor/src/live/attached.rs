@@ -52,14 +52,14 @@ impl Attached {
         all.add(RUNNING, running.to_string());
         match config.hypervisor.definition(domain.machine).await {
             Ok(definition) => all.add(DEFINITION, definition.to_string()),
-            Err(error) => all.lack("the machine's stored definition", &chain(&error)),
+            Err(error) => all.lack("the VM's stored definition", &chain(&error)),
         }
         if let Some(path) = domain.variables.clone() {
-            all.add_first("the variables of the machine's firmware", vec![(VARIABLES, path)])
+            all.add_first("the variables of the VM's firmware", vec![(VARIABLES, path)])
                 .await;
         }
         if let Some(path) = domain.firmware.clone() {
-            all.add_first("the machine's firmware", vec![(FIRMWARE, path)]).await;
+            all.add_first("the VM's firmware", vec![(FIRMWARE, path)]).await;
         }
         let usual = config.host.tpm(domain.machine);
         let tpm = domain.tpm.as_ref().map(|state| match state {
@@ -70,7 +70,7 @@ impl Attached {
             TpmState::File(file) => vec![(TPM_FILE, file.clone())],
         });
         if let Some(places) = tpm {
-            all.add_first("the state of the machine's TPM", places).await;
+            all.add_first("the state of the VM's TPM", places).await;
         }
         for file in &domain.persistent_memory {
             all.lack(&format!("the persistent memory in {file}"), "it is no disk");

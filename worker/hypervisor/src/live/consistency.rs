@@ -39,7 +39,7 @@ pub fn claim(held: &Held) -> (Consistency, String) {
         How::Free => return crash(String::from("the item asks for no freeze")),
         How::Suspended => {
             return crash(String::from(
-                "the machine was paused, so its file systems could not be frozen",
+                "the VM was paused, so its file systems could not be frozen",
             ));
         }
         How::Frozen { freeze: Err(why), .. } => return crash(format!("the file systems were not frozen: {why}")),

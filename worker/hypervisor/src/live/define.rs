@@ -81,10 +81,7 @@ pub async fn look(
     let (before, domain, mut notes) = definition(reader, point).await?;
     let machine = identity(&domain, target, MachineId::random());
     if check_room(config, machine, &target.name, replaces).await? {
-        notes.push(format!(
-            "machine {} gets the definition that the point has",
-            target.name
-        ));
+        notes.push(format!("VM {} gets the definition that the point has", target.name));
     }
     // No warning depends on where the files go.
     let place = |name: &str| {
@@ -159,7 +156,7 @@ impl Anew {
                 "begins empty"
             };
             notes.push(format!(
-                "the machine's TPM {state}, because the point does not have its state"
+                "the VM's TPM {state}, because the point does not have its state"
             ));
         }
         let definition = folder.join(DEFINITION);
@@ -280,7 +277,7 @@ async fn old_state(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Ve
     ];
     let warning = |(kind, names): (&str, Vec<String>)| {
         format!(
-            "libvirt still lists {kind}s of the old machine ({}); `virsh {kind}-delete --metadata` removes those that do not fit the restored disks",
+            "libvirt still lists {kind}s of the old VM ({}); `virsh {kind}-delete --metadata` removes those that do not fit the restored disks",
             names.join(", ")
         )
     };
@@ -299,7 +296,7 @@ pub fn make_folder(path: &Path) -> Result<(), SinkError> {
     let made = std::fs::create_dir(path)
         .and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(0o711)))
         .and_then(|()| durable::sync_folder_of(path));
-    made.map_err(|source| SinkError::from_io("make folder", path, source))
+    made.map_err(|source| SinkError::from_io("make directory", path, source))
 }
 
 fn write(files: &[(PathBuf, Vec<u8>)]) -> Result<(), SinkError> {

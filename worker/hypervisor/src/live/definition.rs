@@ -59,7 +59,7 @@ pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<St
         }
         if let Some(image) = other.and_then(|other| other.image.as_ref()) {
             let target = &disk.target;
-            notes.push(format!("disk {target} is the one that the machine ran with; the point does not have {image}, which was to take its place"));
+            notes.push(format!("disk {target} is the one that the VM ran with; the point does not have {image}, which was to take its place"));
         }
         if controller(element, devices).is_none() {
             devices
@@ -99,7 +99,7 @@ pub fn as_it_ran(stored: &Element, running: &Element) -> Result<(Element, Vec<St
         };
         if lacking > 0 {
             notes.push(format!(
-                "the machine lacks {lacking} <{kind}> that the old one had only while it ran"
+                "the VM lacks {lacking} <{kind}> that the old one had only while it ran"
             ));
         }
     }
@@ -162,14 +162,14 @@ pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
         nvram.attributes.retain(|(name, _)| name != "type");
         let path = wishes.variables.map(|path| path.to_string_lossy().into_owned());
         if path.is_none() {
-            notes.push(String::from("the machine's firmware begins with new settings"));
+            notes.push(String::from("the VM's firmware begins with new settings"));
         }
         nvram.nodes = path.into_iter().map(Node::Text).collect();
     }
     match (wishes.firmware, domain.child_mut("os"), writable_firmware(before)) {
         (Some(own), Some(os), _) => say(os, "loader", &own.to_string_lossy()),
         (None, _, Some(old)) => notes.push(format!(
-            "the machine writes to the old one's firmware {}, which is not in the point",
+            "the VM writes to the old one's firmware {}, which is not in the point",
             old.text()
         )),
         _ => {}
@@ -179,12 +179,12 @@ pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
         .flat_map(|devices| devices.children("interface"));
     let had: Vec<String> = cards.filter_map(|card| Some(network(card)?.1)).collect();
     for name in wishes.networks.keys().filter(|name| !had.contains(name)) {
-        notes.push(format!("the old machine had no card in network {name}"));
+        notes.push(format!("the old VM had no card in network {name}"));
     }
     for file in BOOT_FILES.iter().filter_map(|path| domain.at(path)).map(Element::text) {
         if !file.is_empty() && !(wishes.exists)(&file) {
             notes.push(format!(
-                "the machine needs {file}, which is neither in the point nor on this host"
+                "the VM needs {file}, which is neither in the point nor on this host"
             ));
         }
     }
@@ -195,7 +195,7 @@ pub fn renew(before: &Element, wishes: &Wishes<'_>) -> (Element, Vec<String>) {
         let words = words.join(" ");
         notes.push(match wishes.same_identity {
             true => format!("the point has nothing of what these options of QEMU name: {words}"),
-            false => format!("the machine does not have the old one's own options of QEMU: {words}"),
+            false => format!("the VM does not have the old one's own options of QEMU: {words}"),
         });
         domain
             .nodes
@@ -240,7 +240,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
                 backend.nodes.extend(wishes.tpm_file.map(source).map(Node::Element));
                 if backend.child("encryption").is_some() {
                     notes.push(String::from(
-                        "the machine's TPM needs the libvirt secret of the old one, which is not in the point",
+                        "the VM's TPM needs the libvirt secret of the old one, which is not in the point",
                     ));
                 }
             }
@@ -265,7 +265,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
             .for_each(|cid| *cid = Element::new("cid").with("auto", "yes")),
         // Sound cards refer to this backend, so keep it but mute it.
         "audio" if of_host(device).is_some() => {
-            notes.push(String::from("the machine's sound does not reach the host"));
+            notes.push(String::from("the VM's sound does not reach the host"));
             *device = Element::new("audio")
                 .with("id", device.attribute("id").unwrap_or("1"))
                 .with("type", "none");
@@ -281,7 +281,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
                 if let Some(end) = of_host(device).filter(|_| !repeats_port && device.attribute("type") != Some("pty"))
                 {
                     notes.push(format!(
-                        "a <{}> of the machine leads to a new terminal, and not to {end}",
+                        "a <{}> of the VM leads to a new terminal, and not to {end}",
                         device.name
                     ));
                 }
@@ -292,7 +292,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
                 .and_then(of_host)
                 .filter(|_| device.name != "console")
             {
-                notes.push(format!("a <{}> of the machine is not logged to {log}", device.name));
+                notes.push(format!("a <{}> of the VM is not logged to {log}", device.name));
             }
             device.drop_children(&["source", "protocol", "log"]);
         }
@@ -302,7 +302,7 @@ fn keeps(device: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) -> 
             if shared.is_some() || matches!(kind, "hostdev" | "filesystem" | "shmem" | "lease") {
                 let what = shared.or_else(|| device.attribute("type").or(device.attribute("name")).map(str::to_owned));
                 notes.push(format!(
-                    "the machine does not have the old one's <{kind}> ({})",
+                    "the VM does not have the old one's <{kind}> ({})",
                     what.unwrap_or_default()
                 ));
                 return false;
@@ -342,9 +342,7 @@ fn keeps_disk(disk: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>) 
             true
         }
         None => {
-            notes.push(format!(
-                "the machine does not have disk {target}, which is not in the point"
-            ));
+            notes.push(format!("the VM does not have disk {target}, which is not in the point"));
             false
         }
     }
@@ -401,7 +399,7 @@ fn change_card(card: &mut Element, wishes: &Wishes<'_>, notes: &mut Vec<String>)
     card.nodes.push(Node::Element(link));
     notes.push(match network {
         Some((_, name)) => format!(
-            "a network card is not connected without --network {name}=NETWORK: the old machine had it in network {name}"
+            "a network card is not connected without --network {name}=NETWORK: the old VM had it in network {name}"
         ),
         None => String::from("a network card is not connected"),
     });
@@ -458,7 +456,7 @@ mod tests {
             "the shared disk is not in the point, and the drive is empty"
         );
         assert!(domain.disks.iter().all(|disk| disk.below.is_empty()));
-        assert_eq!(notes, ["the machine does not have disk vdd, which is not in the point"]);
+        assert_eq!(notes, ["the VM does not have disk vdd, which is not in the point"]);
         assert!(!new.to_string().contains("/vm/"), "{new}");
     }
 
@@ -681,6 +679,6 @@ mod tests {
         );
         assert!(text.contains(&format!("<entry name='uuid'>{NEW}</entry>")), "{text}");
         assert!(text.contains("<entry name='serial'>7</entry>"), "{text}");
-        assert_eq!(notes, ["the machine's firmware begins with new settings"]);
+        assert_eq!(notes, ["the VM's firmware begins with new settings"]);
     }
 }

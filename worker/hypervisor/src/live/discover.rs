@@ -54,11 +54,11 @@ pub async fn report(
                     }
                     // The agent's own calls are fenced too, and it starts a new incarnation.
                     Err(CallError::Refused { kind: Kind::Fenced, .. }) => return,
-                    Err(error) => tracing::debug!(%error, "could not report the machines of this host"),
+                    Err(error) => tracing::debug!(%error, "could not report the VMs of this host"),
                 }
             }
             // On most hosts there is no libvirt.
-            Err(error) => tracing::debug!(error = chain(&error), "this host shows no machines"),
+            Err(error) => tracing::debug!(error = chain(&error), "this host shows no VMs"),
         }
         tokio::time::sleep(EVERY.max(begun.elapsed() * REST)).await;
     }
@@ -93,7 +93,7 @@ async fn look(
             Err(HypervisorError::Gone { .. }) => {
                 known.remove(&machine);
             }
-            Err(error) => tracing::debug!(%machine, error = chain(&error), "could not look at a machine"),
+            Err(error) => tracing::debug!(%machine, error = chain(&error), "could not look at a VM"),
         }
     }
     Ok(())
@@ -107,7 +107,7 @@ pub(super) async fn see(
 ) -> Result<SeenMachine, HypervisorError> {
     let definition = hypervisor.domain(machine).await?;
     let domain = Domain::of(&definition).map_err(|source| HypervisorError::Unreadable {
-        doing: "read the machine's definition",
+        doing: "read the VM's definition",
         source,
     })?;
     let state = hypervisor.state(machine).await?;

@@ -17,7 +17,7 @@ const FOLDER_NAME_MAX: usize = 20;
 pub enum DomainError {
     #[error(transparent)]
     Xml(#[from] XmlError),
-    #[error("the machine's definition has no valid {what}")]
+    #[error("the VM's definition has no valid {what}")]
     Lacks {
         /// `name`, `uuid`, …
         what: &'static str,

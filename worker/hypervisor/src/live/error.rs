@@ -23,9 +23,9 @@ pub enum LiveError {
     #[error(transparent)]
     Domain(#[from] DomainError),
     /// libvirt or QEMU is too old.
-    #[error("libvirt on this host cannot back up machines while they run")]
+    #[error("libvirt on this host cannot back up VMs while they run")]
     Unable,
-    #[error("the machine is busy with {0}")]
+    #[error("the VM is busy with {0}")]
     Busy(String),
     #[error(transparent)]
     Room(#[from] TooLittleRoom),
@@ -43,60 +43,60 @@ pub enum LiveError {
     NotBegun(String),
     #[error("disk {disk} has an I/O thread, and a backup of such a disk can crash QEMU {version}")]
     IoThread { disk: String, version: String },
-    #[error("could not read disk {disk} of the machine")]
+    #[error("could not read disk {disk} of the VM")]
     Export { disk: String, source: SourceError },
     #[error("the backup ended early: {0}")]
     Ended(End),
     /// Only QEMU can show a disk as the guest sees it.
-    #[error("disk {disk} can be read only while the machine runs: {why}")]
+    #[error("disk {disk} can be read only while the VM runs: {why}")]
     OnlyRunning { disk: String, why: String },
     /// A stopped VM was started during its backup, so the data read are inconsistent.
-    #[error("the machine was started while its disks were read")]
+    #[error("the VM was started while its disks were read")]
     Started,
-    #[error("machine {0} has no disk that can be backed up")]
+    #[error("VM {0} has no disk that can be backed up")]
     NoDisks(String),
     /// The disk has `error_policy='ignore'`, so its guest would never learn of a dropped write.
     #[error("the guest would lose writes to disk {0} if the scratch space of the backup were full")]
     Lossy(String),
     /// The point has only disks.
-    #[error("point {0} does not have a machine's definition")]
+    #[error("point {0} does not have a VM's definition")]
     NoDefinition(PointId),
     /// An existing VM has the name or UUID of the new one.
-    #[error("this host already has machine {0}")]
+    #[error("this host already has VM {0}")]
     Taken(String),
-    #[error("machine {0} has saved memory, which would corrupt the restored disks at its next start")]
+    #[error("VM {0} has saved memory, which would corrupt the restored disks at its next start")]
     Saved(String),
     /// A file of a restored VM cannot be written.
     #[error(transparent)]
     File(#[from] SinkError),
-    #[error("the disks are restored, but libvirt did not define the machine: {why}")]
+    #[error("the disks are restored, but libvirt did not define the VM: {why}")]
     Undefined {
         /// The file with the rejected definition.
         file: PathBuf,
         why: String,
     },
     /// Instant recovery: the VM does not start.
-    #[error("machine {name} does not start: {why}")]
+    #[error("VM {name} does not start: {why}")]
     Unstarted { name: String, why: String },
-    #[error("a machine that starts at once has qcow2 disks")]
+    #[error("a VM that starts at once has qcow2 disks")]
     NotQcow2,
-    #[error("{} exists already, and a machine that starts at once gets new disks", .0.display())]
+    #[error("{} exists already, and a VM that starts at once gets new disks", .0.display())]
     HasDisks(PathBuf),
     /// Instant recovery: the VM stays paused on an I/O error.
-    #[error("machine {0} is paused because it cannot read or write a disk")]
+    #[error("VM {0} is paused because it cannot read or write a disk")]
     Halted(String),
     /// Instant recovery: the VM was undefined, but its disks remain.
-    #[error("machine {0} was removed, but its disks still need the recovery point")]
+    #[error("VM {0} was removed, but its disks still need the recovery point")]
     Removed(String),
     /// Instant recovery: the VM was killed and restarted before QEMU had flushed its images.
     #[error(
-        "machine {0} reads zeros where its disks should have data: it was killed before QEMU had written them, and started again at once"
+        "VM {0} reads zeros where its disks should have data: it was killed before QEMU had written them, and started again at once"
     )]
     Torn(String),
     /// Instant recovery: all data were streamed, but QEMU does not flush the images.
-    #[error("QEMU does not write all that it has in memory of the disks of machine {0}")]
+    #[error("QEMU does not write all that it has in memory of the disks of VM {0}")]
     Unwritten(String),
-    #[error("machine {name} is restored, but it did not start: {why}")]
+    #[error("VM {name} is restored, but it did not start: {why}")]
     NotStarted { name: String, why: String },
 }
 
@@ -158,7 +158,7 @@ impl LiveError {
             }
             Self::Saved(name) => {
                 return Some(format!(
-                    "drop the memory with `virsh managedsave-remove {name}`, or start the machine and shut it down"
+                    "drop the memory with `virsh managedsave-remove {name}`, or start the VM and shut it down"
                 ));
             }
             Self::Off => Some("set `uri` in [machines] of this worker's configuration"),
@@ -166,33 +166,33 @@ impl LiveError {
             Self::File(error) => error.hint(),
             Self::NoDefinition(_) => Some("restore its disks without --machine"),
             Self::Taken(_) => Some(
-                "choose another name without --same-identity; or replace that machine while it is off: its name, --same-identity and --overwrite",
+                "choose another name without --same-identity; or replace that VM while it is off: its name, --same-identity and --overwrite",
             ),
             Self::Unstarted { .. } => Some(
                 "correct its definition with `virsh edit`; where AppArmor refuses the socket, docs/serve.md has the rule for it",
             ),
             Self::Halted(_) => Some(
-                "look whether its folder is full, and at the vault with `tresor vault verify`; then run `virsh resume`",
+                "look whether its directory is full, and at the vault with `tresor vault verify`; then run `virsh resume`",
             ),
             Self::Removed(_) => {
                 Some("delete its disks, too, or define it again with the file `domain.xml` beside them")
             }
             Self::Torn(_) => Some(
-                "if its folder is full, make room there; else restore it again, and delete this one with its disks: it may have written where it missed data",
+                "if its directory is full, make room there; else restore it again, and delete this one with its disks: it may have written where it missed data",
             ),
-            Self::Unwritten(_) => Some("look whether its folder is full"),
+            Self::Unwritten(_) => Some("look whether its directory is full"),
             Self::NotStarted { .. } => Some("correct its definition with `virsh edit`, then run `virsh start`"),
-            Self::Unable => Some("update libvirt and QEMU, or stop the machine during its backups"),
+            Self::Unable => Some("update libvirt and QEMU, or stop the VM during its backups"),
             Self::Busy(_) => Some("`virsh domjobinfo` shows the job; the next try begins when it has ended"),
-            Self::Room(_) => Some("free space there, or set `scratch` in [machines] to another folder"),
-            Self::Scratch { .. } => Some("let the worker's user enter the folder"),
-            Self::Lossy(_) => Some("remove `error_policy='ignore'` from the machine's definition, and start it anew"),
-            Self::LongPath(_) => Some("choose a folder with a shorter path"),
+            Self::Room(_) => Some("free space there, or set `scratch` in [machines] to another directory"),
+            Self::Scratch { .. } => Some("let the worker's user enter the directory"),
+            Self::Lossy(_) => Some("remove `error_policy='ignore'` from the VM's definition, and start it anew"),
+            Self::LongPath(_) => Some("choose a directory with a shorter path"),
             Self::NotQcow2 => Some("leave --format out; `qemu-img convert` makes other disks of them later"),
-            Self::HasDisks(_) => Some("choose another name or folder, or delete the old machine with its disks"),
-            Self::OnlyRunning { .. } => Some("start the machine; `virsh start --paused` is enough"),
+            Self::HasDisks(_) => Some("choose another name or directory, or delete the old VM with its disks"),
+            Self::OnlyRunning { .. } => Some("start the VM; `virsh start --paused` is enough"),
             Self::IoThread { .. } => {
-                Some("run the machine with QEMU 10.0 or later, or without I/O threads; or back it up while it is off")
+                Some("run the VM with QEMU 10.0 or later, or without I/O threads; or back it up while it is off")
             }
             Self::Export {
                 source: SourceError::InUse { .. },

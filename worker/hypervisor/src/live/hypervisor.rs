@@ -48,7 +48,7 @@ pub enum Pulled {
 #[derive(Debug, thiserror::Error)]
 pub enum HypervisorError {
     /// The VM was migrated or removed.
-    #[error("machine {machine} is not on this host")]
+    #[error("VM {machine} is not on this host")]
     Gone { machine: MachineId },
     #[error("could not {doing}: {why}")]
     Refused {
@@ -93,8 +93,8 @@ impl HypervisorError {
 
     pub fn hint(&self) -> Option<&'static str> {
         match self {
-            Self::Gone { .. } => Some("`tresor item discover` shows where each machine is"),
-            Self::Silent { .. } => Some("another job may hold the machine; `virsh domjobinfo` shows it"),
+            Self::Gone { .. } => Some("`tresor item discover` shows where each VM is"),
+            Self::Silent { .. } => Some("another job may hold the VM; `virsh domjobinfo` shows it"),
             Self::Program { source, .. } => source.hint(),
             Self::Refused { .. } | Self::File { .. } | Self::Unreadable { .. } => None,
         }

@@ -39,7 +39,7 @@ pub(crate) async fn sweep(hypervisor: &dyn Hypervisor, machine: MachineId) {
     match tokio::time::timeout(SWEEP_MAX, clear(hypervisor, machine)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::warn!(%machine, error = chain(&error), "could not end an old backup job"),
-        Err(_) => tracing::warn!(%machine, "an old backup job of the machine does not end"),
+        Err(_) => tracing::warn!(%machine, "an old backup job of the VM does not end"),
     }
 }
 
@@ -53,7 +53,7 @@ pub(crate) async fn clear(hypervisor: &dyn Hypervisor, machine: MachineId) -> Re
             Standing::Busy { by } => by,
             Standing::Leftover => {
                 if !has_ended_one {
-                    tracing::warn!(%machine, "ending a backup job of the machine that nobody looks after");
+                    tracing::warn!(%machine, "ending a backup job of the VM that nobody looks after");
                 }
                 has_ended_one = true;
                 // The next poll shows whether the job has ended.

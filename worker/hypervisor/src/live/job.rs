@@ -176,7 +176,7 @@ impl Prepared {
     /// Returns the guard's next message. Also records the guest's release, which may be reported at any time.
     async fn next(&mut self) -> Result<Told, LiveError> {
         match self.guard.told().await {
-            None => Err(LiveError::Guard(String::from("the guard of the machine has gone"))),
+            None => Err(LiveError::Guard(String::from("the guard of the VM has gone"))),
             Some(Told::HangUp(end) | Told::Ended { why: Some(end), .. }) => Err(LiveError::Ended(end)),
             Some(told) => {
                 if let Told::Held(Ok(())) = &told {
@@ -356,7 +356,7 @@ impl Prepared {
         )
         .await;
         read.map_err(|why| {
-            tracing::warn!(disk = target, why, "cannot read the record of changes of a disk");
+            tracing::warn!(disk = target, why, "cannot read the dirty bitmap of a disk");
             Why::Unread
         })
     }
@@ -439,7 +439,7 @@ async fn ended(guard: &mut Guard) -> Option<bool> {
     };
     let ended = tokio::time::timeout(END_MAX, ended).await;
     ended.unwrap_or_else(|_| {
-        tracing::warn!("the backup job of the machine does not end yet; its guard goes on with that");
+        tracing::warn!("the backup job of the VM does not end yet; its guard goes on with that");
         None
     })
 }

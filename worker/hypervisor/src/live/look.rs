@@ -86,7 +86,7 @@ pub async fn look(
         _ => match bitmaps::nodes(hypervisor, machine).await {
             Ok(nodes) => (Some(nodes), all),
             Err(error) => {
-                tracing::warn!(error = chain(&error), "cannot track the changes of the machine's disks");
+                tracing::warn!(error = chain(&error), "cannot track the changes of the VM's disks");
                 (None, Some(Why::Unread))
             }
         },

@@ -33,10 +33,10 @@ pub async fn losses(
         if defined.is_some_and(|disk| disk.is_encrypted) {
             warnings.push(match placed.disk.source_kind.as_str() {
                 "nbd" if defines_machine => format!("disk {name} was encrypted on its host, but {path} is not encrypted"),
-                "nbd" => format!("disk {name} was encrypted on its host, but {path} is not encrypted; a machine opens it only without <encryption>"),
+                "nbd" => format!("disk {name} was encrypted on its host, but {path} is not encrypted; a VM opens it only without <encryption>"),
                 // Earlier versions read the image of a stopped VM without decrypting it.
                 _ => format!(
-                    "the point has disk {name} as a LUKS container; a machine needs it as a raw image, with its <encryption> element and its secret"
+                    "the point has disk {name} as a LUKS container; a VM needs it as a raw image, with its <encryption> element and its secret"
                 ),
             });
         }
@@ -44,7 +44,7 @@ pub async fn losses(
         let is_kept = defines_machine || (is_new && spec_of(placed, false).has_wide_sectors());
         if let Some(size) = placed.disk.sector_size.filter(|size| *size != 512 && !is_kept) {
             warnings.push(format!(
-                "disk {name} has sectors of {size} bytes, which {path} does not record; give its machine that logical sector size"
+                "disk {name} has sectors of {size} bytes, which {path} does not record; give its VM that logical sector size"
             ));
         }
     }

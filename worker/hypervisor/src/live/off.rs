@@ -104,8 +104,8 @@ pub async fn open(config: &MachineConfig, wanted: Wanted<'_>) -> Result<LiveJob,
         time: crate::home::now(),
         consistency: Consistency::Crash,
         less: String::from(match is_saved {
-            true => "the machine was saved, and the point does not have its memory",
-            false => "the machine was off, and nothing tells how it had ended",
+            true => "the VM was saved, and the point does not have its memory",
+            false => "the VM was off, and nothing tells how it had ended",
         }),
         is_still: true,
         hold: "",
@@ -318,7 +318,7 @@ mod tests {
             let domain = Domain::parse(&RUNNING.replace(source, &inside)).unwrap();
             let error = spec(&domain.disks[1], "/dev/vg/data".into()).unwrap_err();
             assert!(error.to_string().contains(why), "{error}");
-            assert!(error.hint().unwrap().starts_with("start the machine"));
+            assert!(error.hint().unwrap().starts_with("start the VM"));
         }
     }
 

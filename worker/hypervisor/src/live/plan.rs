@@ -70,8 +70,8 @@ impl fmt::Display for LeftOut {
         f.write_str(match self {
             Self::Removable => "it is a removable medium",
             Self::ReadOnly => "it is read-only",
-            Self::Shared => "other machines write to it, too",
-            Self::Transient => "it is dropped when the machine ends",
+            Self::Shared => "other VMs write to it, too",
+            Self::Transient => "it is dropped when the VM ends",
             Self::HostDevice => "the guest uses the host's device directly",
         })
     }
@@ -320,8 +320,8 @@ mod tests {
             notes(&read, &left_out),
             [
                 "vdc was read in full, because the last point does not have this disk",
-                "vdb, vdd were read in full, each because the record of changes is missing or broken",
-                "vde is not in the point, because other machines write to it, too",
+                "vdb, vdd were read in full, each because the dirty bitmap is missing or broken",
+                "vde is not in the point, because other VMs write to it, too",
             ]
         );
         assert!(notes(&[(String::from("vda"), Some(Why::First))], &left_out[..1]).is_empty());

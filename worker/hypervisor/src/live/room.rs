@@ -21,7 +21,7 @@ const SILENT_MAX: Duration = Duration::from_secs(10);
 /// Too little free space for scratch files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{} has {free} bytes free, but the backup needs {need} for what the machine writes meanwhile",
+    "{} has {free} bytes free, but the backup needs {need} for what the VM writes meanwhile",
     folder.display()
 )]
 pub struct TooLittleRoom {
@@ -129,10 +129,10 @@ impl fmt::Display for End {
         match self {
             Self::ScratchShort { free } => write!(f, "the scratch space is nearly full: {free} bytes are free"),
             Self::ScratchSilent => f.write_str("the storage of the scratch files does not answer"),
-            Self::Paused => f.write_str("the machine has paused because of an I/O error"),
+            Self::Paused => f.write_str("the VM has paused because of an I/O error"),
             Self::TooLong => f.write_str("the backup took too long"),
-            Self::Off => f.write_str("the machine has stopped"),
-            Self::Aborted => f.write_str("somebody has ended the backup job of the machine"),
+            Self::Off => f.write_str("the VM has stopped"),
+            Self::Aborted => f.write_str("somebody has ended the backup job of the VM"),
         }
     }
 }

@@ -26,10 +26,7 @@ pub async fn refuse_their_disks(hypervisor: &dyn Hypervisor, disks: &[Placed<'_>
         Ok(None) => Ok(()),
         Ok(Some(name)) => Err(LiveError::Saved(name)),
         Err(error) => {
-            tracing::warn!(
-                error = chain(&error),
-                "cannot tell whether a saved machine uses the targets"
-            );
+            tracing::warn!(error = chain(&error), "cannot tell whether a saved VM uses the targets");
             Ok(())
         }
     }
@@ -61,7 +58,7 @@ async fn user(hypervisor: &dyn Hypervisor, targets: &[PathBuf]) -> Result<Option
 pub(super) async fn definition(hypervisor: &dyn Hypervisor, machine: MachineId) -> Result<Element, HypervisorError> {
     match hypervisor.saved_domain(machine).await {
         Err(HypervisorError::Refused { why, .. }) => {
-            tracing::warn!(%machine, why, "the saved memory of a machine cannot be read");
+            tracing::warn!(%machine, why, "the saved memory of a VM cannot be read");
             hypervisor.domain(machine).await
         }
         found => found,

@@ -158,7 +158,7 @@ impl Cleanup {
         let path = image.to_owned();
         let examined = blocking(move || source::examine(&path, DiskFormat::Qcow2, false, true).map(drop)).await;
         if let Err(error @ SourceError::InUse { .. }) = examined {
-            return self.failed.push(format!("{error}; name its machine with --machine"));
+            return self.failed.push(format!("{error}; name its VM with --machine"));
         }
         let mut next = Some(image.to_owned());
         for _ in 0..CHAIN_MAX {

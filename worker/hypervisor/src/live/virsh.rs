@@ -19,8 +19,8 @@ use super::{bitmaps, pull};
 use crate::qemu::tool;
 use crate::qemu::{PrivateFolder, QemuError};
 
-const READING: &str = "read the machine's definition";
-const LOOKING: &str = "ask for the machine's job";
+const READING: &str = "read the VM's definition";
+const LOOKING: &str = "ask for the VM's job";
 
 /// Call timeouts. libvirt itself waits 30 seconds for a VM that another call has locked, and then reports an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,7 +124,7 @@ impl Virsh {
     /// Lists the machines that an option of `virsh list` chooses.
     async fn list(&self, options: &[&str]) -> Result<Vec<MachineId>, HypervisorError> {
         let words = [&["list", "--all", "--uuid"], options].concat();
-        let text = self.run("list the machines", &words, self.limits.call).await?;
+        let text = self.run("list the VMs", &words, self.limits.call).await?;
         Ok(text.lines().filter_map(|line| line.trim().parse().ok()).collect())
     }
 
@@ -161,7 +161,7 @@ impl Virsh {
         let node = disk.and_then(|disk| nodes.layers(disk).next());
         node.map(str::to_owned).ok_or_else(|| HypervisorError::Refused {
             doing,
-            why: format!("the machine does not have {image}"),
+            why: format!("the VM does not have {image}"),
         })
     }
 
@@ -230,7 +230,7 @@ impl Hypervisor for Virsh {
     }
 
     async fn sizes(&self, machine: MachineId) -> Result<BTreeMap<String, u64>, HypervisorError> {
-        let doing = "ask for the sizes of the machine's disks";
+        let doing = "ask for the sizes of the VM's disks";
         match self.look(doing, machine, "domblkinfo", &["--all"]).await {
             Err(HypervisorError::Refused { .. }) => {}
             all => return Ok(sizes(&all?)),
@@ -256,7 +256,7 @@ impl Hypervisor for Virsh {
     }
 
     async fn state(&self, machine: MachineId) -> Result<State, HypervisorError> {
-        let doing = "ask what the machine does";
+        let doing = "ask what the VM does";
         match self.look(doing, machine, "domstate", &["--reason"]).await {
             Ok(text) => Ok(state(&text)),
             Err(HypervisorError::Gone { .. }) => Ok(State::Off),
@@ -291,15 +291,15 @@ impl Hypervisor for Virsh {
     }
 
     async fn abort(&self, machine: MachineId) -> Result<(), HypervisorError> {
-        self.act("end the machine's job", machine, "domjobabort").await
+        self.act("end the VM's job", machine, "domjobabort").await
     }
 
     async fn resume(&self, machine: MachineId) -> Result<(), HypervisorError> {
-        self.act("resume the machine", machine, "resume").await
+        self.act("resume the VM", machine, "resume").await
     }
 
     async fn suspend(&self, machine: MachineId) -> Result<(), HypervisorError> {
-        self.act("pause the machine", machine, "suspend").await
+        self.act("pause the VM", machine, "suspend").await
     }
 
     /// A frozen agent refuses `guestinfo`. The status command taints the VM, so it is sent only after that failure.
@@ -342,12 +342,12 @@ impl Hypervisor for Virsh {
     }
 
     async fn is_tainted(&self, machine: MachineId) -> Result<bool, HypervisorError> {
-        let text = self.look("ask about the machine", machine, "dominfo", &[]).await?;
+        let text = self.look("ask about the VM", machine, "dominfo", &[]).await?;
         Ok(text.contains("custom monitor"))
     }
 
     async fn checkpoints(&self, machine: MachineId) -> Result<Vec<String>, HypervisorError> {
-        self.names("list the machine's checkpoints", machine, "checkpoint-list")
+        self.names("list the VM's checkpoints", machine, "checkpoint-list")
             .await
     }
 
@@ -382,27 +382,26 @@ impl Hypervisor for Virsh {
     }
 
     async fn snapshots(&self, machine: MachineId) -> Result<Vec<String>, HypervisorError> {
-        self.names("list the machine's snapshots", machine, "snapshot-list")
-            .await
+        self.names("list the VM's snapshots", machine, "snapshot-list").await
     }
 
     async fn define(&self, definition: &Element) -> Result<(), HypervisorError> {
         let orders = Orders::new()?;
         let file = orders.write("domain.xml", definition)?;
         let words = ["define", &file];
-        self.run("define the machine", &words, self.limits.call).await.map(drop)
+        self.run("define the VM", &words, self.limits.call).await.map(drop)
     }
 
     async fn start(&self, machine: MachineId) -> Result<(), HypervisorError> {
-        self.act("start the machine", machine, "start").await
+        self.act("start the VM", machine, "start").await
     }
 
     async fn destroy(&self, machine: MachineId) -> Result<(), HypervisorError> {
-        self.act("take the machine's power", machine, "destroy").await
+        self.act("power off the VM", machine, "destroy").await
     }
 
     async fn lacks_room(&self, machine: MachineId) -> Result<bool, HypervisorError> {
-        let doing = "ask why the machine is paused";
+        let doing = "ask why the VM is paused";
         let text = self.look(doing, machine, "domblkerror", &[]).await?;
         Ok(text.lines().any(|line| line.trim().ends_with(": no space")))
     }
@@ -411,7 +410,7 @@ impl Hypervisor for Virsh {
     async fn flush(&self, machine: MachineId) -> Result<(), HypervisorError> {
         let both = format!("suspend {machine}; resume {machine}");
         let words = [both.as_str()];
-        let said = self.run("make the machine's disks durable", &words, self.limits.call);
+        let said = self.run("make the VM's disks durable", &words, self.limits.call);
         said.await.map(drop)
     }
 

@@ -103,15 +103,15 @@ impl fmt::Display for Why {
         f.write_str(match self {
             Self::First => "it is the first backup",
             Self::NewDisk => "the last point does not have this disk",
-            Self::NoBitmaps => "the host's settings turn the record of changes off",
-            Self::BitmapGone => "the record of changes is missing or broken",
+            Self::NoBitmaps => "the host's settings turn changed block tracking off",
+            Self::BitmapGone => "the dirty bitmap is missing or broken",
             Self::OtherImage => "another image is in this disk's place",
             Self::ImageUnknown => "the last point does not say which image it read",
-            Self::Due => "it is time to check the record of changes",
-            Self::Distrusted => "the record of changes was wrong before",
-            Self::Unread => "the record of changes cannot be read",
+            Self::Due => "it is time to check the dirty bitmap",
+            Self::Distrusted => "the dirty bitmap was wrong before",
+            Self::Unread => "the dirty bitmap cannot be read",
             Self::ParentUnread => "the recipe of the last point cannot be read",
-            Self::SampleDiffers => "a sample shows a change that the record of changes lacks",
+            Self::SampleDiffers => "a sample shows a change that the dirty bitmap lacks",
         })
     }
 }

@@ -17,7 +17,7 @@ use crate::port::{CallError, LeaseId, Life};
 pub(super) fn machine_work(work: v1::MachineWork) -> Result<MachineWork, String> {
     Ok(MachineWork {
         at: match work.qmp.is_empty() {
-            true => MachineAt::Libvirt(MachineId(array("machine's UUID", &work.uuid)?)),
+            true => MachineAt::Libvirt(MachineId(array("VM's UUID", &work.uuid)?)),
             false => MachineAt::Qmp(PathBuf::from(work.qmp)),
         },
         hold: match work.freeze.as_str() {
@@ -103,7 +103,7 @@ pub fn report_machines(life: Life, machines: &[SeenMachine]) -> v1::ReportMachin
 
 pub fn forget(message: v1::ReportMachinesResponse) -> Result<Vec<(MachineId, ItemId)>, CallError> {
     let read = |mark: v1::Mark| {
-        let machine = MachineId(array("machine's UUID", &mark.machine)?);
+        let machine = MachineId(array("VM's UUID", &mark.machine)?);
         Ok::<_, String>((machine, ItemId(array("item id", &mark.item)?)))
     };
     let marks = message.forget.into_iter().map(read);

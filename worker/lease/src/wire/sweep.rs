@@ -47,12 +47,12 @@ pub(super) fn lists(message: &v1::LeaseVault) -> LogLists {
 }
 
 fn step(word: &str) -> Result<SweepStep, String> {
-    SweepStep::of(word).ok_or_else(|| format!("no cycle has a part {word:?}"))
+    SweepStep::of(word).ok_or_else(|| format!("garbage collection has no phase {word:?}"))
 }
 
 pub(super) fn sweep_work(work: v1::SweepWork) -> Result<SweepWork, String> {
     if work.papers.len() > PAPERS_MAX {
-        return Err(format!("{} papers are too many", work.papers.len()));
+        return Err(format!("{} phase results are too many", work.papers.len()));
     }
     if work.number >= work.parts.max(1) {
         return Err(format!("it is share {} of {}", work.number, work.parts));

@@ -124,7 +124,7 @@ pub enum CopyError {
     #[error("store {0} was full, so packs that no point needs were deleted there first")]
     MadeRoom(String),
     /// Garbage collection ran while a branch point was saved, and may have deleted its packs.
-    #[error("a cycle ran while point {0} of another site was saved")]
+    #[error("garbage collection ran while point {0} of another site was saved")]
     Overtaken(PointId),
     /// Another job has repaired the point since this one began. The next attempt copies it.
     #[error("point {0} was damaged in all stores, and is whole again")]

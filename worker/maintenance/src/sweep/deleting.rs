@@ -178,7 +178,7 @@ pub async fn delete_all(place: &dyn Place, names: &[String]) -> Result<BTreeSet<
     if !kept.is_empty() {
         tracing::warn!(
             count = kept.len(),
-            "the store keeps objects that nobody needs; a later cycle tries again"
+            "the store keeps unused objects; a later garbage collection run tries again"
         );
     }
     Ok(kept)

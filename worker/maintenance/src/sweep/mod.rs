@@ -93,7 +93,7 @@ pub struct SweepEngine {
 #[derive(Debug, thiserror::Error)]
 pub enum SweepError {
     /// An object that another job wrote is missing.
-    #[error("the cycle lacks {0}")]
+    #[error("the garbage collection run lacks {0}")]
     Lacks(String),
     /// An object read back differs from what was written.
     #[error("the store did not keep {0} as it was put")]

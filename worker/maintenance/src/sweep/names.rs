@@ -51,7 +51,7 @@ pub(super) async fn read(
         if adopted > 0 && holds(Rule::Taken) {
             tracing::warn!(
                 points = adopted,
-                "the vault has points that the cluster did not know; they count from now on, and the cycle begins anew"
+                "the vault has points that the cluster did not know; they count from now on, and garbage collection starts again"
             );
             return Ok(None);
         }

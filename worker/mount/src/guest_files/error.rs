@@ -41,7 +41,7 @@ pub enum FilesError {
     OnlyWindows(String),
     #[error("{0} exists")]
     Exists(String),
-    #[error("the archive has a file outside of its folder: {0}")]
+    #[error("the archive has a file outside of its directory: {0}")]
     Outside(String),
     #[error("{folder} has too little space: the files take {need} bytes, but only {free} are free")]
     Full {
@@ -128,12 +128,12 @@ impl FilesError {
             Self::Qemu(error) => error.hint(),
             Self::Volume(_) => Some("`tresor files volumes POINT` lists them"),
             Self::Full { .. } => {
-                Some("free space there, or use another folder; `tresor files tar` does not look at the space")
+                Some("free space there, or use another directory; `tresor files tar` does not look at the space")
             }
-            Self::Exists(_) => Some("use --overwrite, or another folder"),
+            Self::Exists(_) => Some("use --overwrite, or another directory"),
             Self::Incomplete(_) => Some("`tresor vault verify` says whether the backup is damaged"),
             Self::OnlyWindows(_) => Some(
-                "look in the cloud of their owner, or start the machine from this point: `tresor restore --help` has --start-now",
+                "look in the cloud of their owner, or start the VM from this point: `tresor restore --help` has --start-now",
             ),
             Self::Worker { hint, .. } => Some(hint.as_str()).filter(|hint| !hint.is_empty()),
             _ => None,

@@ -263,7 +263,7 @@ impl OpenPoint {
             match self.bind(&place.folder, &place.at).await {
                 Ok(()) => places.push(place),
                 Err(FilesError::Incomplete(why)) => {
-                    tracing::warn!(at = %place.at, why, "a file system is not shown where the machine has it; its volume shows it");
+                    tracing::warn!(at = %place.at, why, "a file system is not shown where the VM has it; its volume shows it");
                 }
                 Err(error) => return Err(error),
             }
@@ -284,7 +284,7 @@ impl OpenPoint {
             };
             match bound.await {
                 Err(FilesError::Missing(_) | FilesError::Incomplete(_) | FilesError::Circle(_)) => {
-                    complaints.push(format!("paths do not lead to {from}, which the machine mounts at {at}"));
+                    complaints.push(format!("paths do not lead to {from}, which the VM mounts at {at}"));
                 }
                 bound => bound?,
             }

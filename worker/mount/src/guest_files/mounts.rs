@@ -296,12 +296,7 @@ pub(super) fn unmounted(fstab: &[u8], places: &[Place]) -> Option<String> {
         .take(NAMED_MAX)
         .map(|line| format!("{} at {}", escaped(line.what.as_bytes()), line.at))
         .collect();
-    (!missing.is_empty()).then(|| {
-        format!(
-            "paths do not lead to these mounts of the machine: {}",
-            missing.join(", ")
-        )
-    })
+    (!missing.is_empty()).then(|| format!("paths do not lead to these mounts of the VM: {}", missing.join(", ")))
 }
 
 /// The drives of a Windows guest. `system` is the device with Windows, which is C: unless the registry says otherwise.

@@ -101,7 +101,7 @@ impl Export {
                 disk = self.name,
                 offset,
                 error = chain(&**error),
-                "cannot read a part of the backup; its client hears of an I/O error"
+                "cannot read a part of the backup; its client gets an I/O error"
             );
         }
     }

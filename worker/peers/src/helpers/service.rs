@@ -50,7 +50,7 @@ impl Parts for RangeService {
     async fn read(&self, request: Request<v1::PartReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let (caller, message) = self.callers.check_who(request)?;
         let Some(seat) = self.works.desk.take() else {
-            return Err(refused("busy", "this worker has no free permit"));
+            return Err(refused("busy", "this worker is at its limit of concurrent jobs"));
         };
         let (to, pieces) = mpsc::channel(PIECES);
         let service = self.clone();

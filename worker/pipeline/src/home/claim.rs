@@ -117,7 +117,7 @@ impl HomeClaim {
         let was = if self.identity.machine == here.machine {
             self.identity.folder.display().to_string()
         } else {
-            format!("{} on another machine", self.identity.folder.display())
+            format!("{} on another host", self.identity.folder.display())
         };
         Err(ControlError::Copied {
             home: here.folder.display().to_string(),
@@ -223,6 +223,6 @@ mod tests {
                 folder: "/a".into(),
             })
             .unwrap_err();
-        assert!(copied.to_string().contains("another machine"), "{copied}");
+        assert!(copied.to_string().contains("another host"), "{copied}");
     }
 }

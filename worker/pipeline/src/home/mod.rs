@@ -78,7 +78,7 @@ impl Home {
             .permissions()
             .mode();
         if mode & 0o077 != 0 {
-            tracing::warn!(folder = %keys.display(), mode = format!("{:o}", mode & 0o777), "other users can enter the folder with the keys");
+            tracing::warn!(folder = %keys.display(), mode = format!("{:o}", mode & 0o777), "other users can enter the directory with the keys");
         }
         Ok(Self {
             root,

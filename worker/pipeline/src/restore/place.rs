@@ -147,7 +147,7 @@ pub fn make_folder(placed: &[Placed<'_>], to: &Path) -> Result<(), SinkError> {
     }
     std::fs::create_dir(to).map_err(|source| match (source.kind(), to.parent()) {
         (std::io::ErrorKind::NotFound, Some(above)) => SinkError::NoFolder(above.to_owned()),
-        _ => SinkError::from_io("make folder", to, source),
+        _ => SinkError::from_io("make directory", to, source),
     })
 }
 

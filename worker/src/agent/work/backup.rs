@@ -190,7 +190,7 @@ pub(super) async fn parent(work: &BackupWork, vault: &JobVault) -> Result<(Optio
             tracing::error!(
                 %point,
                 error = chain(&error),
-                "cannot use the manifest of the item's newest point; reading all data, and reporting the point as harmed"
+                "cannot use the manifest of the item's newest point; reading all data, and reporting the point as damaged"
             );
             Ok((None, vec![point]))
         }

@@ -160,7 +160,7 @@ async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<Cr
     let made = Box::pin(prepared.publish(store.backend.as_ref())).await?;
     // A command of a home tells the person itself.
     if !made.abilities.deletes && *slot == FirstSlot::Cluster {
-        tracing::warn!(vault = %lease.id, "the store does not delete objects, so Tresor cannot free space there");
+        tracing::warn!(vault = %lease.id, "the store does not delete objects, so Tresor cannot run garbage collection there");
     }
     Ok(made)
 }

@@ -129,7 +129,7 @@ pub(super) fn run<'a>(job: &'a Job, first: &'a BackupWork) -> BoxFuture<'a, Resu
         let mut errors = first_error.into_iter().chain(made.into_iter().filter_map(Result::err));
         Err(errors
             .next()
-            .unwrap_or_else(|| JobError::Lease(String::from("it names no machine"))))
+            .unwrap_or_else(|| JobError::Lease(String::from("it names no VM"))))
     })
 }
 
@@ -145,7 +145,7 @@ impl Machine {
                 return Err(JobError::Lease(error.to_string()));
             }
             let Some(how) = &work.machine else {
-                return Err(JobError::Lease(format!("item {} is no machine", work.item_name)));
+                return Err(JobError::Lease(format!("item {} is not a VM", work.item_name)));
             };
             let config = job.machines.clone().ok_or(LiveError::Off)?;
             let (id, config) = match &how.at {
@@ -248,7 +248,7 @@ async fn definition(reader: &VaultReader, point: &Manifest) -> Option<Domain> {
             },
             Err(error) => chain(&error),
         };
-        tracing::warn!(point = %point.point, name, why, "cannot read the machine's definition in the last point");
+        tracing::warn!(point = %point.point, name, why, "cannot read the VM's definition in the last point");
     }
     None
 }
@@ -259,7 +259,7 @@ async fn past(reader: &VaultReader, point: &Manifest) -> Option<Past> {
         Ok(file) => Past::parse(&String::from_utf8_lossy(&file?)),
         Err(error) => {
             let error = chain(&error);
-            tracing::warn!(point = %point.point, error, "cannot read what the last point says of the record of changes");
+            tracing::warn!(point = %point.point, error, "cannot read what the last point says of the dirty bitmap");
             None
         }
     }
@@ -415,7 +415,7 @@ impl<'a> Party<'a> {
             let next = tokio::time::timeout(limit, next(self.job, reached)).await;
             self.is_alone = next.unwrap_or(Next::Alone) == Next::Alone;
             if self.is_alone {
-                tracing::warn!("the machines of the group do not share a moment this time");
+                tracing::warn!("the VMs of the consistency group do not share one instant this time");
             }
         }
     }
@@ -430,7 +430,7 @@ async fn next(job: &Job, reached: Reached) -> Next {
             Ok(None) => {}
             Ok(Some(next)) => return next,
             Err(error) => {
-                tracing::warn!(%error, "could not ask for the other machines of the group");
+                tracing::warn!(%error, "could not ask for the other VMs of the group");
                 return Next::Alone;
             }
         }
@@ -629,7 +629,7 @@ impl With<'_> {
             Ok(changed) => Ok((changed.ok_or(Why::ParentUnread)?, parent)),
             Err(error) => {
                 let error = chain(&error);
-                tracing::warn!(disk = disk.name, error, "cannot check the record of changes of a disk");
+                tracing::warn!(disk = disk.name, error, "cannot check the dirty bitmap of a disk");
                 Err(Why::Unread)
             }
         }

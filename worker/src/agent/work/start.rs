@@ -90,7 +90,7 @@ pub(super) async fn run(job: &Job, work: &RestoreWork) -> Result<Done, JobError>
 
 impl<'a> Start<'a> {
     fn of(job: &'a Job, work: &'a RestoreWork) -> Result<Self, JobError> {
-        let wrong = |what: &str| JobError::Lease(format!("a machine that starts at once {what}"));
+        let wrong = |what: &str| JobError::Lease(format!("a VM that starts at once {what}"));
         let target = work.machine.as_ref().ok_or_else(|| wrong("needs a name"))?;
         let (folder, format) = place_of(work)?;
         if work.overwrite || work.in_place {
@@ -180,7 +180,7 @@ impl<'a> Start<'a> {
     /// Looks whether the machine can be made, and notes what it will be.
     async fn plan(&self) -> Result<Moving, JobError> {
         if let Some((other, moving)) = self.inherited().await.pop() {
-            tracing::info!(job = %other.0, "going on with a machine whose job was given up");
+            tracing::info!(job = %other.0, "going on with a VM whose job was given up");
             self.job.processes.begin(self.process())?;
             moving.save()?;
             return Ok(moving);
@@ -278,7 +278,7 @@ impl<'a> Start<'a> {
             let step = self.take_step(moving, warnings).await;
             self.job.stop.set_needed(moving.is_prepared());
             if moving.is_prepared() && self.job.stop.was_cancelled() && !std::mem::replace(&mut is_told, true) {
-                tracing::warn!("the job goes on: the machine needs the recovery point until its disks are complete");
+                tracing::warn!("the job goes on: the VM needs the recovery point until its disks are complete");
             }
             let step = match step {
                 Ok(Step::Done) => return Ok(()),
@@ -286,7 +286,7 @@ impl<'a> Start<'a> {
                 // libvirt may be starting anew. The next attempt would come later than the next look.
                 Err(error) if matches!(error.component(), Some(LiveError::Hypervisor(_))) && failures < FAILURES => {
                     failures += 1;
-                    tracing::warn!(error = chain(&error), "could not look after the machine; trying again");
+                    tracing::warn!(error = chain(&error), "could not look after the VM; trying again");
                     Step::Wait
                 }
                 Err(error) if matches!(error.component(), Some(LiveError::Unstarted { .. })) && starts < STARTS => {

@@ -301,7 +301,7 @@ impl Mender<'_> {
             }
         }
         if mended > 0 {
-            tracing::warn!(objects = mended, "mended damaged objects of a store from another one");
+            tracing::warn!(objects = mended, "repaired damaged objects of a store from another one");
         }
         Ok(left)
     }
@@ -324,7 +324,11 @@ impl Mender<'_> {
         match mended {
             Ok(mended) => matches!(mended, Copy::Put(_) | Copy::There),
             Err(error) => {
-                tracing::warn!(object = name, error = chain(&error), "could not mend a damaged object");
+                tracing::warn!(
+                    object = name,
+                    error = chain(&error),
+                    "could not repair a damaged object"
+                );
                 false
             }
         }

@@ -204,7 +204,7 @@ fn findings(report: &Report, is_of_vault: bool) -> Findings {
         .map(|line| line.chars().filter(|c| !c.is_control()).take(LINE_MAX).collect())
         .collect();
     if harmed.len() > HARMED_MAX {
-        what.push(format!("{} more points are harmed", harmed.len() - HARMED_MAX));
+        what.push(format!("{} more points are damaged", harmed.len() - HARMED_MAX));
         harmed.truncate(HARMED_MAX);
     }
     Findings {

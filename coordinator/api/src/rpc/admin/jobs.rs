@@ -380,8 +380,8 @@ impl Services {
                 if let Some(worker) = who_ends(state, &presence, job, now_ms) {
                     let worker = convert::worker_name(state, worker);
                     return Err(Refused::held(
-                        format!("job {job} is being cancelled; worker {worker} ends it when no machine needs it"),
-                        "to give the machine up, remove it with its disks",
+                        format!("job {job} is being cancelled; worker {worker} ends it when no VM needs it"),
+                        "to give the VM up, remove it with its disks",
                     ));
                 }
                 Ok(Command::Cancel { job })

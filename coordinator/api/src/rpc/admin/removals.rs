@@ -215,7 +215,9 @@ impl Checked {
         if self.has_ended_well(*store) {
             return Some(Refused::held(
                 format!("store {url} cannot restore all points that it should have, so nothing was changed (job {id})"),
-                format!("a copy job fills it again; repeat this when `tresor vault store list {vault}` calls it whole"),
+                format!(
+                    "replication fills it again; repeat this when `tresor vault store list {vault}` calls it whole"
+                ),
             ));
         }
         let failure = job.attempts.last().and_then(|attempt| attempt.failure.as_ref());

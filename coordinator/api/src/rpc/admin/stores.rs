@@ -62,13 +62,13 @@ impl Services {
             let vault = resolve::vault(state, &message.vault)?;
             check_ready(
                 &copies::unready(state, &presence, now_ms),
-                "copy a vault to several stores",
+                "replicate a vault to several stores",
             )?;
             let is_memory = |url: &str| url.starts_with("memory:");
             if is_memory(&url) && !state.urls_of(vault).all(is_memory) {
                 return Err(Refused::invalid(
                     "url",
-                    "must be a folder or a bucket: a store in memory loses everything when its process ends",
+                    "must be a directory or a bucket: a store in memory loses everything when its process ends",
                 ));
             }
             let replaces = resolve::named(&message.replaces, |name| resolve::store(state, vault, name))?;
@@ -532,7 +532,7 @@ fn check_target(state: &State, presence: &Presence, vault: VaultId, (to, waits):
         if waits && copies::needs_person(store, presence) {
             return Err(Refused::held(
                 format!("store {} cannot be filled now{why}", store.url),
-                "mend that first, or do not wait until it has everything: --now",
+                "repair that first, or do not wait until it has everything: --now",
             ));
         }
     }

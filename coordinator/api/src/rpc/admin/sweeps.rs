@@ -51,7 +51,7 @@ impl Services {
                 state.check_not_fenced(vault)?;
                 // Once the cluster has lists, workers that have not said their version get no work, and hold nothing up.
                 if !state.knows_lists() {
-                    check_ready(&sweeps::unready(state, &presence, now_ms), "free space")?;
+                    check_ready(&sweeps::unready(state, &presence, now_ms), "run garbage collection")?;
                 }
                 let spec = sweeps::spec(state, &presence, vault, kind, (self.now(state), now_ms));
                 Ok(Command::BeginSweep { vault, spec })

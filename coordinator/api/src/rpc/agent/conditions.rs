@@ -51,7 +51,7 @@ impl AgentService {
             handle
                 .change(Actor::Cluster, None, Command::ReportFindings { vault, harmed })
                 .await?;
-            let why = String::from("a backup was interrupted while the full store was freed");
+            let why = String::from("a backup was interrupted during garbage collection in the full store");
             let finding = StoreFinding::Suspicion(why, Some(point));
             handle
                 .change(Actor::Cluster, None, Command::NoteStore { vault, store, finding })

@@ -180,7 +180,7 @@ impl AgentService {
         handle.barrier().await?;
         let rows = handle.read(|state| {
             let (row, _) = own_attempt(state, worker, job, epoch)?;
-            let no_copy = || Refused::invalid("id", "is not the lease of a copy job");
+            let no_copy = || Refused::invalid("id", "is not the lease of a replication job");
             let (vault, store) = row.copies_to().ok_or_else(no_copy)?;
             let mut bytes = 0;
             let mut rows = Vec::new();

@@ -72,7 +72,7 @@ impl Ended {
         findings.with_label_values(&[] as &[&str]).inc_by(0.0);
         let attempts_failed = counter(
             "tresor_coordinator_attempts_failed_total",
-            "Failed attempts of ended jobs, by kind of job and kind of failure. `lost`: the worker became silent.",
+            "Failed attempts of ended jobs, by kind of job and kind of failure. `lost`: the worker went offline.",
             &["kind", "reason"],
         );
         for kind in WORDS.iter().copied() {

@@ -290,7 +290,7 @@ impl Fleet {
         );
         page.gauges(
             "tresor_coordinator_points_by_mark",
-            "Points that are hidden, held, or harmed by damage. A point may count several times.",
+            "Points that are hidden, held, or damaged. A point may count several times.",
             ["mark"],
             [
                 ("hidden", self.hidden),

@@ -113,7 +113,7 @@ pub(super) fn show_machines(page: &Page, state: &State, presence: &Presence, now
     }
     page.gauges(
         "tresor_coordinator_machines",
-        "Machines on the hosts of workers: new (no rule protects them), protected, unprotected by a person, or gone (protected, but no worker sees them).",
+        "VMs on the hosts of workers: new (no rule protects them), protected, unprotected by a person, or gone (protected, but no worker sees them).",
         ["standing"],
         counts.into_iter().map(|(standing, count)| ([standing], float(count))),
     );
@@ -223,7 +223,7 @@ pub(super) fn show_members(page: &Page, state: &State, standing: &Standing) {
     };
     each(
         "tresor_coordinator_member_reachable",
-        "1 if the leader has heard from a coordinator in the last two seconds.",
+        "1 if the leader has seen a coordinator in the last two seconds.",
         &|member| fact(member.reachable),
     );
     each(
@@ -264,7 +264,7 @@ pub(super) fn show_workers(page: &Page, state: &State, presence: &Presence, now_
     }
     page.gauges(
         "tresor_coordinator_workers",
-        "Workers by state: ready; silent (no report for 25 s); drained (gets no new jobs); joined (never started). Removed workers do not count.",
+        "Workers by state: ready; silent (offline: no report for 25 s); drained (gets no new jobs); joined (never started). Removed workers do not count.",
         ["state"],
         by_state.iter().map(|(state, count)| ([*state], float(*count))),
     );
@@ -386,7 +386,7 @@ pub(super) fn show_vaults(page: &Page, state: &State, presence: &Presence, now: 
     );
     each(
         "tresor_coordinator_vault_store_free_ratio",
-        "Free part of the store of a vault, 0 to 1. Only stores that are folders say it.",
+        "Free part of the store of a vault, 0 to 1. Only stores that are directories say it.",
         &|id, _| {
             let room = presence.rooms.of(id)?;
             Some(float(room.free) / float(room.total.max(1)))
@@ -417,12 +417,12 @@ fn show_sweeps(page: &Page, state: &State, vaults: &[(&str, VaultId)], now: Time
         |row: &Sweep, number: &dyn Fn(&ListSaid) -> u64| float(row.list.as_ref().map_or(0, |list| number(&list.said)));
     each(
         "tresor_coordinator_vault_stored_bytes",
-        "Size of all packs of a vault, as the newest cycle found it. 0 before the first cycle.",
+        "Size of all packs of a vault, as the newest garbage collection run found it. 0 before the first run.",
         &|row| said(row, &|said| said.stored),
     );
     each(
         "tresor_coordinator_vault_needed_bytes",
-        "How much of the packs of a vault its points need, as the newest cycle found it.",
+        "How much of the packs of a vault its points need, as the newest garbage collection run found it.",
         &|row| said(row, &|said| said.needed),
     );
     each(
@@ -432,7 +432,7 @@ fn show_sweeps(page: &Page, state: &State, vaults: &[(&str, VaultId)], now: Time
     );
     each(
         "tresor_coordinator_vault_sweep_age_seconds",
-        "How long the cycle that frees the space of a vault has been running; 0 if none runs, or somebody paused it.",
+        "How long the garbage collection of a vault has been running; 0 if none runs, or somebody paused it.",
         &|row| {
             let cycle = row.cycle.as_ref().filter(|_| !row.is_paused);
             seconds(cycle.map_or(0, |cycle| now.since(cycle.begun)))
@@ -440,12 +440,12 @@ fn show_sweeps(page: &Page, state: &State, vaults: &[(&str, VaultId)], now: Time
     );
     each(
         "tresor_coordinator_vault_sweep_failures",
-        "How many cycles that free the space of a vault have failed in a row.",
+        "How many garbage collection runs of a vault have failed in a row.",
         &|row| f64::from(row.failures),
     );
     page.counts(
         "tresor_coordinator_vault_freed_bytes_total",
-        "Bytes that cycles have deleted from a vault.",
+        "Bytes that garbage collection has deleted from a vault.",
         ["vault"],
         of(&|row| float(row.bytes_freed)),
     );

@@ -313,7 +313,7 @@ async fn a_join_token_that_is_not_good_makes_no_node_and_only_the_hint_says_why(
         (request(&revoked, &key, "w1", 1), "revoked"),
         (request(&unknown, &key, "w1", 1), "it is unknown"),
         (request(&other_secret, &key, "w1", 1), "secret is wrong"),
-        (request(&other_ca, &key, "w1", 1), "another authority"),
+        (request(&other_ca, &key, "w1", 1), "another CA"),
         (request(&as_join, &key, "w1", 1), "person or a program"),
         (
             v1::JoinRequest {

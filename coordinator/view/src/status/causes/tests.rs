@@ -70,9 +70,9 @@ fn a_silent_host_is_one_cause_however_many_items_it_has() {
         report
             .attention
             .iter()
-            .any(|sentence| sentence == "Silent workers: kvm-14")
+            .any(|sentence| sentence == "Offline workers: kvm-14")
     );
-    assert!(!report.causes.iter().any(|cause| cause.what.contains("Silent workers")));
+    assert!(!report.causes.iter().any(|cause| cause.what.contains("Offline workers")));
 }
 
 #[test]

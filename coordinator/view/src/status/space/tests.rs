@@ -109,20 +109,20 @@ fn a_cycle_that_fails_or_never_ends_is_told() {
         begin,
         why: String::from("job 7 failed: a recipe is damaged"),
     });
-    told.says("Could not free space in vault main: job 7 failed: a recipe is damaged");
+    told.says("Could not run garbage collection in vault main: job 7 failed: a recipe is damaged");
     let begin = told.strikes();
     assert_eq!(told.attention(), [""; 0], "this one has found what can go");
     let job = told.part(begin, SweepPart::Delete);
     told.story
         .ends_badly(job, told.story.worker, failure::Kind::Denied, "nobody may delete");
     told.says(&format!(
-        "Could not delete what no point needs in vault main: nobody may delete. The cluster tries it again: tresor explain job {job}"
+        "Garbage collection could not delete unused data in vault main: nobody may delete. The cluster tries it again: tresor explain job {job}"
     ));
     told.part(begin, SweepPart::Delete);
     told.pause(true);
     told.pause(false);
     told.story.advance(LONG_MS);
-    told.says("The cycle that frees space in vault main has been running for 2 days: tresor vault show main");
+    told.says("Garbage collection in vault main has been running for 2 days: tresor vault show main");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_store_that_is_nearly_full_says_what_helps() {
     ));
     told.pause(true);
     told.says(&format!(
-        "{left}Somebody paused the deletion of what no point needs. To go on, run: tresor vault sweep main --resume"
+        "{left}Somebody paused garbage collection. To go on, run: tresor vault sweep main --resume"
     ));
 }
 
@@ -195,7 +195,7 @@ fn workers_of_an_older_version_are_named() {
     });
     told.story.advance(UNDO_MS);
     told.story.does(Command::GiveUpPoints { points });
-    told.says("The space of removed points is freed when every coordinator and worker has the new version. Update tresor on: w2");
+    told.says("Garbage collection frees the space of removed points when every coordinator and worker has the new version. Update tresor on: w2");
     told.begins();
     told.says(
         "Workers of an older version get nothing to do, because they do not know all that this cluster does. Update tresor on: w2",

@@ -150,7 +150,7 @@ fn a_store_that_does_not_answer_is_told_with_the_reason() {
     says(
         &story,
         &[
-            "Store s3://eu-2/main of vault main does not answer: the connection was refused. This began 2 hours ago. Mend it, or replace the store",
+            "Store s3://eu-2/main of vault main does not answer: the connection was refused. This began 2 hours ago. Repair it, or replace the store",
         ],
     );
 }
@@ -188,7 +188,7 @@ fn a_store_in_doubt_is_told_when_nobody_has_compared_it_for_an_hour() {
     says(
         &story,
         &[
-            "Store file:///srv/main of vault main has to be compared with the others, because its newest pack is gone. Until then no space is freed in this vault",
+            "Store file:///srv/main of vault main has to be compared with the others, because its newest pack is gone. Until then garbage collection frees no space in this vault",
         ],
     );
 }

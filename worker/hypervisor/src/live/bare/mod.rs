@@ -152,7 +152,7 @@ impl Layer {
     fn disk_of(&self, image: &str) -> Result<Device, QmpError> {
         let mut disks = self.disks().into_iter();
         let disk = disks.find(|disk| pull::file(&disk.image) == image);
-        disk.ok_or_else(|| QmpError::Refused(format!("the machine does not have {image}")))
+        disk.ok_or_else(|| QmpError::Refused(format!("the VM does not have {image}")))
     }
 
     /// Our nodes, with their files.
@@ -215,7 +215,7 @@ fn beginning(disks: &[Device], backup: &Element) -> Result<[Vec<Order>; 3], QmpE
     let lacks = |what: &str| QmpError::Broken(format!("the order has no {what}"));
     let found = |target: &str| {
         let disk = disks.iter().find(|disk| disk.target == target);
-        disk.ok_or_else(|| QmpError::Refused(format!("the machine has no disk {target}")))
+        disk.ok_or_else(|| QmpError::Refused(format!("the VM has no disk {target}")))
     };
     let socket = backup.child("server").and_then(|server| server.attribute("socket"));
     let socket = socket.ok_or_else(|| lacks("socket"))?;
@@ -348,7 +348,7 @@ impl Hypervisor for Bare {
     }
 
     async fn domain(&self, machine: MachineId) -> Result<Element, HypervisorError> {
-        let found = self.run("look at the machine's disks", async {
+        let found = self.run("look at the VM's disks", async {
             let mut qmp = self.connect().await?;
             let name = qmp.ask("query-name", json!({})).await?;
             // Any disk may use any of the threads.
@@ -405,7 +405,7 @@ impl Hypervisor for Bare {
     }
 
     async fn sizes(&self, _: MachineId) -> Result<BTreeMap<String, u64>, HypervisorError> {
-        let found = self.run("look at the machine's disks", async {
+        let found = self.run("look at the VM's disks", async {
             Layer::look(&mut self.connect().await?).await
         });
         let disks = found.await?.disks().into_iter();
@@ -413,7 +413,7 @@ impl Hypervisor for Bare {
     }
 
     async fn state(&self, _: MachineId) -> Result<State, HypervisorError> {
-        let asked = self.run("ask what the machine does", async {
+        let asked = self.run("ask what the VM does", async {
             let mut qmp = self.connect().await?;
             qmp.ask("query-status", json!({})).await
         });
@@ -425,7 +425,7 @@ impl Hypervisor for Bare {
     }
 
     async fn job(&self, _: MachineId) -> Result<Job, HypervisorError> {
-        let found = self.run("ask for the machine's job", async {
+        let found = self.run("ask for the VM's job", async {
             let mut qmp = self.connect().await?;
             Ok((Layer::look(&mut qmp).await?, qmp.list("query-block-jobs").await?))
         });
@@ -449,7 +449,7 @@ impl Hypervisor for Bare {
             let begun = async {
                 carry_out(&mut qmp, first).await?;
                 if qmp.ask("query-status", json!({})).await?["running"] == true {
-                    let why = "the machine went on before all of its disks were held";
+                    let why = "the VM went on before all of its disks were held";
                     return Err(QmpError::Refused(String::from(why)));
                 }
                 carry_out(&mut qmp, then).await?;
@@ -470,19 +470,19 @@ impl Hypervisor for Bare {
     }
 
     async fn abort(&self, _: MachineId) -> Result<(), HypervisorError> {
-        self.run("end the machine's job", async { end(&mut self.connect().await?).await })
+        self.run("end the VM's job", async { end(&mut self.connect().await?).await })
             .await
     }
 
     async fn resume(&self, _: MachineId) -> Result<(), HypervisorError> {
-        self.run("resume the machine", async {
+        self.run("resume the VM", async {
             self.connect().await?.ask("cont", json!({})).await.map(drop)
         })
         .await
     }
 
     async fn suspend(&self, _: MachineId) -> Result<(), HypervisorError> {
-        self.run("pause the machine", async {
+        self.run("pause the VM", async {
             self.connect().await?.ask("stop", json!({})).await.map(drop)
         })
         .await
@@ -508,15 +508,15 @@ impl Hypervisor for Bare {
 
     async fn define(&self, _: &Element) -> Result<(), HypervisorError> {
         Err(HypervisorError::Refused {
-            doing: "define the machine",
+            doing: "define the VM",
             why: String::from("only libvirt keeps definitions"),
         })
     }
 
     async fn start(&self, _: MachineId) -> Result<(), HypervisorError> {
         Err(HypervisorError::Refused {
-            doing: "start the machine",
-            why: String::from("only libvirt starts machines"),
+            doing: "start the VM",
+            why: String::from("only libvirt starts VMs"),
         })
     }
 
@@ -528,7 +528,7 @@ impl Hypervisor for Bare {
     }
 
     async fn lacks_room(&self, _: MachineId) -> Result<bool, HypervisorError> {
-        self.run("ask why the machine is paused", async {
+        self.run("ask why the VM is paused", async {
             let disks = self.connect().await?.list("query-block").await?;
             Ok(disks.iter().any(|disk| disk["io-status"] == "nospace"))
         })
@@ -536,7 +536,7 @@ impl Hypervisor for Bare {
     }
 
     async fn flush(&self, _: MachineId) -> Result<(), HypervisorError> {
-        self.run("make the machine's disks durable", async {
+        self.run("make the VM's disks durable", async {
             let mut qmp = self.connect().await?;
             qmp.ask("stop", json!({})).await?;
             qmp.ask("cont", json!({})).await.map(drop)

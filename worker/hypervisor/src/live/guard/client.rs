@@ -109,10 +109,10 @@ pub fn log(told: &Told) {
             let why = why.as_ref().map(ToString::to_string);
             match resumed {
                 None => tracing::info!(why, "the backup job has ended"),
-                Some(true) => tracing::warn!(why, "the backup job has ended, and the machine goes on after a pause"),
+                Some(true) => tracing::warn!(why, "the backup job has ended, and the VM goes on after a pause"),
                 Some(false) => tracing::error!(
                     why,
-                    "the machine is paused because of an I/O error, and does not go on; run `virsh resume`"
+                    "the VM is paused because of an I/O error, and does not go on; run `virsh resume`"
                 ),
             }
         }
@@ -131,7 +131,7 @@ fn log_release(held: &Held) {
         How::Frozen { thaw: Err(why), .. } => tracing::warn!(why, "could not thaw the file systems of the guest"),
         // The earlier log line about the failed freeze gave the reason.
         How::Frozen { freeze: Err(_), .. } => {}
-        How::Suspended => tracing::info!("the machine stood still, and goes on"),
+        How::Suspended => tracing::info!("the VM was paused, and runs again"),
         How::Free => tracing::info!("the guest was not held, as the item says"),
     }
 }

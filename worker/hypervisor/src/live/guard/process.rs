@@ -97,7 +97,7 @@ async fn begin(orders: &Orders) -> Result<Begun, String> {
         match place.take() {
             Ok(Some(lock)) => break lock,
             Ok(None) if asked.elapsed() < LOCK_MAX => tokio::time::sleep(TICK).await,
-            Ok(None) => return Err(String::from("another backup of this machine is running")),
+            Ok(None) => return Err(String::from("another backup of this VM is running")),
             Err(error) => {
                 return Err(format!(
                     "the guard could not lock {}: {error}",
@@ -230,14 +230,14 @@ impl Guard {
             Action::Resume => {
                 let resumed = self.hypervisor.resume(machine).await.map_err(|error| chain(&error));
                 if let Err(error) = &resumed {
-                    tracing::warn!(%machine, error, "could not resume the machine");
+                    tracing::warn!(%machine, error, "could not resume the VM");
                 }
                 Event::Resumed(resumed)
             }
             Action::Look => self.look().await,
             Action::Abort => {
                 if let Err(error) = self.hypervisor.abort(machine).await {
-                    tracing::warn!(%machine, error = chain(&error), "could not end the backup job of the machine");
+                    tracing::warn!(%machine, error = chain(&error), "could not end the backup job of the VM");
                 }
                 return None;
             }
@@ -279,7 +279,7 @@ impl Guard {
                 self.hypervisor.freeze(machine, &self.orders.mounts, limit).await
             }
             Hold::Suspend if matches!(self.hypervisor.state(machine).await, Ok(State::Paused(_))) => {
-                return Err(unasked("somebody else has paused the machine"));
+                return Err(unasked("somebody else has paused the VM"));
             }
             Hold::Suspend => self.hypervisor.suspend(machine).await.map(|()| 1),
             Hold::Nothing => Ok(0),
@@ -314,7 +314,7 @@ impl Guard {
                 }
                 Err(error) => {
                     let machine = self.orders.machine;
-                    tracing::warn!(%machine, error = chain(&error), "could not look at the machine; trying again");
+                    tracing::warn!(%machine, error = chain(&error), "could not look at the VM; trying again");
                     tokio::time::sleep(AGAIN).await;
                 }
             }

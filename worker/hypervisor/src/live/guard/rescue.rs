@@ -81,7 +81,7 @@ impl Rescue {
                 tokio::time::sleep(PAUSE).await;
             }
             if self.is_held {
-                tracing::warn!(%machine, "the guard of the machine has died; letting the guest go");
+                tracing::warn!(%machine, "the guard of the VM has died; letting the guest go");
                 self.is_held = !self.let_go().await;
             }
             if ends_job {
@@ -92,7 +92,7 @@ impl Rescue {
             }
         };
         if tokio::time::timeout(RESCUE_MAX, rescued).await.is_err() {
-            tracing::error!(%machine, "could not end in time what the guard of the machine has left");
+            tracing::error!(%machine, "could not end in time what the guard of the VM has left");
         }
     }
 

@@ -474,7 +474,7 @@ impl Moving {
             Step::LetGo => self.let_images_go().await?,
             Step::Stand => self.put_back().await?,
             Step::Resume => {
-                tracing::warn!(%machine, "the machine is paused because of an I/O error; resuming it");
+                tracing::warn!(%machine, "the VM is paused because of an I/O error; resuming it");
                 let now = Instant::now();
                 self.resumed = Some((self.resumed.map_or(now, |(first, _)| first), now));
                 self.hypervisor.resume(machine).await.map_err(LiveError::from)?;
@@ -484,7 +484,7 @@ impl Moving {
                 if self.notes.is_by_hand || self.hypervisor.lacks_room(machine).await.map_err(LiveError::from)? {
                     return Err(LiveError::Halted(self.notes.name.clone()).into());
                 }
-                tracing::warn!(%machine, "QEMU does not connect to the new server of the point, so the machine is restarted; all that it has written stays");
+                tracing::warn!(%machine, "QEMU does not connect to the new server of the point, so the VM is restarted; all that it has written stays");
                 // Save first, so that any attempt that finds the VM off starts it.
                 self.notes.has_started = false;
                 self.notes.has_new_server = false;
@@ -514,7 +514,7 @@ impl Moving {
         if self.asked.replace(Instant::now()).is_some() && self.notes.has_new_server {
             tracing::warn!(
                 name = self.notes.name,
-                "QEMU has not connected to the new server of the point; if that lasts, shut the machine down and start it again"
+                "QEMU has not connected to the new server of the point; if that lasts, shut the VM down and start it again"
             );
         }
         for (image, seen) in self.notes.images.iter().zip(&self.seen) {
@@ -599,7 +599,7 @@ impl Moving {
         for image in loose {
             tracing::warn!(
                 disk = image.disk,
-                "the machine ended before QEMU had written all of the disk; it needs its recovery point again"
+                "the VM ended before QEMU had written all of the disk; it needs its recovery point again"
             );
             let stood = qemu::stand_on(&image.path, &image.below).await;
             stood.map_err(|source| WorkerError::Source {

@@ -543,7 +543,7 @@ async fn the_log_of_a_job_says_what_was_reported_of_each_attempt_or_why_nothing_
     assert_eq!(shown.attempts[0].log, None);
     let why = text(&shown, 0);
     assert!(
-        why.starts_with("worker w1 became silent, and did not report its log"),
+        why.starts_with("worker w1 went offline, and did not report its log"),
         "{why}"
     );
     assert!(why.contains("reading, 5 of 9 bytes done"), "{why}");
