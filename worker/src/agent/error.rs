@@ -10,7 +10,7 @@ use crate::control::ControlError;
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// The worker's directory is unusable, or another process has locked it.
-    #[error("could not use folder {} for the worker", path.display())]
+    #[error("could not use directory {} for the worker", path.display())]
     Folder {
         /// The worker's directory.
         path: PathBuf,

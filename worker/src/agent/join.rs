@@ -53,7 +53,7 @@ const RENEWED: Duration = Duration::from_secs(3600);
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The directory already belongs to a node.
-    #[error("this folder already belongs to {who} of cluster {cluster}")]
+    #[error("this directory already belongs to {who} of cluster {cluster}")]
     Joined {
         /// The node's name.
         who: String,
@@ -308,7 +308,7 @@ impl Membership {
         .await?;
         let current = self.identity.current();
         if answer.ca_certificate != current.ca().der().as_ref() {
-            return Err(JoinError::Answer(String::from("it comes with another authority")));
+            return Err(JoinError::Answer(String::from("it comes with another CA")));
         }
         let identity = Identity::new(&key, &answer.certificate, current.ca().clone())?;
         if identity.name() != current.name() {
@@ -360,7 +360,7 @@ fn identity_of(
 ) -> Result<Identity, JoinError> {
     let wrong = |why: &str| JoinError::Answer(why.to_owned());
     if answer.ca_certificate != ca.der().as_ref() {
-        return Err(wrong("it comes from another authority than the one in the token"));
+        return Err(wrong("it comes from a different CA than the one in the token"));
     }
     let identity = Identity::new(
         key,
@@ -374,7 +374,7 @@ fn identity_of(
         ));
     }
     if name.cluster != cluster || answer.cluster != cluster.as_slice() || name.id != answer.id {
-        return Err(wrong("its certificate belongs to another machine"));
+        return Err(wrong("its certificate belongs to another host"));
     }
     Ok(identity)
 }

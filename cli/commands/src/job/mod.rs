@@ -64,7 +64,7 @@ pub async fn run(app: &App, verb: JobVerb) -> Result<Answer, CliError> {
 /// Describes a job's state after a cancel request.
 fn cancelled(job: &JobShown) -> String {
     let end = match job.is_being_cancelled() || job.state == "running" {
-        true if job.runs_machine() => "is being cancelled; it goes on until the disks of its machine are complete",
+        true if job.runs_machine() => "is being cancelled; it goes on until the disks of its VM are complete",
         true => "is being cancelled",
         false => "is cancelled",
     };

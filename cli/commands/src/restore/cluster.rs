@@ -216,7 +216,7 @@ fn shown(job: Job, (host, path): (String, String), machine: Option<String>) -> R
 }
 
 fn text(shown: &RestoreShown) -> String {
-    let machine = shown.machine.as_ref().map(|name| format!("; defined machine {name}"));
+    let machine = shown.machine.as_ref().map(|name| format!("; defined VM {name}"));
     // In an instant recovery the export server reads the data, so the job counts no bytes.
     let read = (shown.bytes_read > 0 || machine.is_none()).then(|| format!(", {} read", human::size(shown.bytes_read)));
     human::plain(&format!(

@@ -192,7 +192,7 @@ async fn open(app: &App, name: Option<&str>, level: Level, scope: Scope) -> Resu
     // Some store errors look like a missing key. In that case this call fails with the same error.
     let (header, _) = open_header(store.backend.as_ref(), &store.url).await?;
     app.screen.note(&format!(
-        "{}; so the command cannot say which recovery points the damage harms",
+        "{}; so the command cannot say which recovery points the damage affects",
         error.chain()
     ));
     let target = Target::keyless(store.backend, header.vault);
@@ -225,7 +225,7 @@ pub(super) fn text(shown: &VerifyShown) -> String {
             human::plain(&finding.what)
         ));
         for point in &finding.points {
-            text.push_str(&format!("  harms point {point}\n"));
+            text.push_str(&format!("  affects point {point}\n"));
         }
     }
     let more = (shown.findings.len() as u64 + shown.findings_more).saturating_sub(FINDINGS_SHOWN as u64);
@@ -241,7 +241,7 @@ pub(super) fn text(shown: &VerifyShown) -> String {
     let result = match shown.findings.len() as u64 + shown.findings_more {
         0 => String::from("no damage found"),
         count => format!(
-            "{}, {} harmed",
+            "{}, {} damaged",
             human::many(count as usize, "finding"),
             human::many(shown.points_harmed.len(), "recovery point")
         ),

@@ -1,10 +1,10 @@
 //! A session's view of a vault's distributed index. It routes each id to its slot's owner, and guarantees:
 //! 1. Nothing here fails a backup. If an owner is unreachable, or no longer holds a slot, the ids count as new.
 //! 2. For each slot it remembers the *oldest* grant that answered `known`, accepted an insert, or promised to recover the entry.
-//!   ◆ A commit names these slots, and succeeds only if none was granted again.
-//!   The session first revalidates the slots that moved ([`Routed::moved`], [`Routed::ask_again`]).
+//!    ◆ A commit names these slots, and succeeds only if none was granted again.
+//!    The session first revalidates the slots that moved ([`Routed::moved`], [`Routed::ask_again`]).
 //! 3. ◆ An insert is retried until it is acknowledged, after a few seconds in the background. The commit waits for a limited time,
-//!   and names the slots that never accepted. An owner that reports that it cannot keep an entry must recover the entry itself.
+//!    and names the slots that never accepted. An owner that reports that it cannot keep an entry must recover the entry itself.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
 //! Restores the disks of a point concurrently, so that a slow disk delays no other. It guarantees:
 //! 1. All targets are open before anything is written. So an unsuitable target is reported before anything changes.
 //! 2. No disk is finished before all are written and durable. Finishing only names the files or writes the edges of in-place disks, which is quick.
-//!   So new files appear together, and a failed or interrupted restore leaves no files that block a retry.
+//!    So new files appear together, and a failed or interrupted restore leaves no files that block a retry.
 //! 3. When it returns an error, no more writes reach any disk, and no unfinished file is left.
 
 use std::path::PathBuf;

@@ -159,7 +159,7 @@ async fn make_vault(job: &Job, store: &OpenStore, slot: &FirstSlot) -> Result<Cr
     let made = Box::pin(prepared.publish(store.backend.as_ref())).await?;
     // In standalone mode, the command warns the user itself.
     if !made.abilities.deletes && *slot == FirstSlot::Cluster {
-        tracing::warn!(vault = %lease.id, "the store does not delete objects, so Tresor cannot free space there");
+        tracing::warn!(vault = %lease.id, "the store does not delete objects, so Tresor cannot run garbage collection there");
     }
     Ok(made)
 }
